@@ -25,7 +25,6 @@ import msgspec
 from tests.admin.million import around
 from tests.docs.follow import follow
 from tests.machines.values.generative import check_example
-from tests.storage.stores import encrypted_stores
 from tests.testing.storage.soak import (
     BACKENDS,
     CORRUPTION_ROUNDS,
@@ -115,7 +114,7 @@ def _demo(backend: str) -> Callable[[int], Mapping[str, int]]:
     return kill
 
 
-def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
+def _kill(backend: str, *options: str) -> Callable[[int], Mapping[str, int]]:
     def kill(number: int) -> Mapping[str, int]:
         command = [
             sys.executable,
@@ -125,6 +124,7 @@ def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
             "--seed",
             str(number),
             *(["--snapshots"] if number % 2 else []),
+            *options,
         ]
         done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
         return {name: int(count) for name, count in json.loads(done.stdout).items()}
@@ -134,8 +134,14 @@ def _kill(backend: str) -> Callable[[int], Mapping[str, int]]:
 
 def _kill_encrypted(number: int) -> Mapping[str, int]:
     """Kill nodes that encrypt. The rounds cycle through the backends."""
-    with encrypted_stores():
-        return _kill(_KILLED_BACKENDS[number % len(_KILLED_BACKENDS)])(number)
+    return _kill(_KILLED_BACKENDS[number % len(_KILLED_BACKENDS)], "--encrypted")(number)
+
+
+def _endure(number: int) -> Mapping[str, int]:
+    """Run every feature at once on three members, for an hour of faults."""
+    command = [sys.executable, "-m", "tests.endurance", "--minutes", "60", "--seed", str(number)]
+    subprocess.run(command, cwd=ROOT, check=True)
+    return {"minutes": 60}
 
 
 def _clients(check: str) -> Callable[[int], Mapping[str, int]]:
@@ -216,6 +222,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             ("fencing", "300 faults of lock holders, leaders and clocks, checking exclusion"),
         )
     },
+    "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
     "state": SoakPart(
         "20,000 random machines, restored and snapshotted", 20, _state, "mosaik.machines.machine"
     ),

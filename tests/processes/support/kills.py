@@ -26,6 +26,7 @@ from mosaik.testing.linearizability import (
     assert_not_vacuous,
 )
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
+from tests.storage.stores import encrypted_stores
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
 
@@ -231,10 +232,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--kills", type=int, default=25)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--snapshots", action="store_true")
+    parser.add_argument("--encrypted", action="store_true")
     options = parser.parse_args(arguments)
     directory = Path(tempfile.mkdtemp(prefix="mosaik-kills-"))
     try:
-        with storage_of(options.backend) as storage:
+        with storage_of(options.backend) as storage, encrypted_stores(options.encrypted):
             result = asyncio.run(
                 run(storage, options.kills, options.seed, directory, snapshots=options.snapshots)
             )

@@ -1,0 +1,152 @@
+"""The application that each member runs: a store, a ledger, and both ends of a stream.
+
+It is the `wrapper` of a `Cluster`, and runs instead of the command that follows it. An instrumented
+``mosaik node`` would not do: it has no streams, and its trace of commands grows without end.
+
+Its events and requests are those of ``mosaik node``, and concern the store. It also reports
+``progress``. SIGHUP reloads the key, and SIGUSR1 finishes its rotation. It exits on any error.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import signal
+import time
+from collections import Counter
+from itertools import count
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from mosaik import Group, GroupKey, Network
+from mosaik._util.loops import run_together
+from mosaik.cli.node.run import _watch, configure_logging, exit_with_parent, run_async
+from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
+from mosaik.config import Config
+from mosaik.machines.factory import create_machine
+from mosaik.streams import Gap
+from tests.endurance.machines import store
+
+__all__ = ["LEDGER", "Listener", "Tick"]
+
+#: The name from which the ledger's key is derived.
+LEDGER: Final = "ledger"
+_STREAM_KEY: Final = GroupKey.from_secret(b"the key of the stream never changes")
+#: Items. A consumer that is cut off for a few seconds misses some.
+_STREAM_BUFFER: Final = 100
+
+
+class Tick(NamedTuple):
+    """An item of the stream. All processes of a machine share the monotonic clock."""
+
+    producer: str
+    started_at: float
+    number: int
+    sent_at: float
+
+
+class Listener:
+    """Checks that each producer's items arrive in order, and that a gap announces every missing one."""
+
+    def __init__(self) -> None:
+        self.newest: Final[dict[str, Tick]] = {}
+        self.counts: Final[Counter[str]] = Counter()
+        self._announced: Final[Counter[str]] = Counter()
+
+    def on_gap(self, gap: Gap) -> None:
+        self._announced[str(gap.producer)] += gap.count
+
+    def on_tick(self, tick: Tick) -> None:
+        before, announced = self.newest.get(tick.producer), self._announced.pop(tick.producer, 0)
+        if before is not None and before.started_at == tick.started_at:
+            missed = tick.number - before.number - 1
+            assert missed == announced, f"{tick} follows {before} after gaps of {announced} items"
+            self.counts["stream items missed"] += missed
+        self.newest[tick.producer] = tick
+        self.counts["stream items"] += 1
+
+
+async def _produce(network: Network) -> None:
+    builder = network.streams().producer(Tick, name="ticks", key=_STREAM_KEY)
+    producer, started_at = builder.with_buffer_size(_STREAM_BUFFER).build(), time.monotonic()
+    for number in count():
+        await producer.send(Tick(str(network.peer), started_at, number, time.monotonic()))
+        await asyncio.sleep(0.04)
+
+
+async def _consume(network: Network, listener: Listener) -> None:
+    builder = network.streams().consumer(Tick, name="ticks", key=_STREAM_KEY)
+    async for tick in builder.on_gap(listener.on_gap).build():
+        listener.on_tick(tick)
+    raise AssertionError("the stream has ended")
+
+
+async def _report_progress(
+    ledger: Group[Any, Any, Any], listener: Listener, report: ReportEvent
+) -> None:
+    while True:
+        heard = {producer: tick.sent_at for producer, tick in listener.newest.items()}
+        report("progress", ledger=int(ledger.applied), heard=heard, counts=listener.counts)
+        await asyncio.sleep(0.5)
+
+
+async def _rotate(
+    signals: asyncio.Queue[signal.Signals],
+    key_file: Path,
+    groups: tuple[Group[Any, Any, Any], Group[Any, Any, Any]],
+    report: ReportEvent,
+) -> None:
+    while True:
+        if await signals.get() == signal.SIGHUP:
+            key = GroupKey.from_file(key_file)
+            await groups[0].replace_key(key)
+            await groups[1].replace_key(key.derive(LEDGER))
+            report("key replaced")
+        else:
+            removed = [str(peer) for each in groups for peer in await each.finish_key_rotation()]
+            report("key retired", removed=removed)
+
+
+async def _serve(config: Config, report: ReportEvent) -> None:
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    signals = asyncio.Queue[signal.Signals]()
+    loop.add_signal_handler(signal.SIGTERM, stop.set)
+    for signum in (signal.SIGHUP, signal.SIGUSR1):
+        loop.add_signal_handler(signum, signals.put_nowait, signum)
+    assert config.group.key_file is not None
+    key_file = Path(config.group.key_file)
+    key, machine, listener = GroupKey.from_file(key_file), store(), Listener()
+    async with Network(config=config) as network:
+        report("listening", peer=str(network.peer))
+        keys = network.groups().with_key(key).with_state_machine(machine).join()
+        builder = network.groups().with_key(key.derive(LEDGER))
+        ledger = builder.with_state_machine(create_machine(config.group.machine)).join()
+        duties = [
+            stop.wait(),
+            _watch(keys, report),
+            _watch(ledger, lambda event, **fields: report(f"ledger {event}", **fields)),
+            serve_requests(keys, machine, report),
+            _produce(network),
+            _consume(network, listener),
+            _report_progress(ledger, listener, report),
+            _rotate(signals, key_file, (keys, ledger), report),
+        ]
+        await run_together(duties, until=asyncio.FIRST_COMPLETED)
+
+
+def _main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--config")
+    parser.add_argument("--parent", type=int)
+    options, _ = parser.parse_known_args()
+    exit_with_parent(options.parent)
+    config, writer = Config.load(options.config), EventWriter()
+    configure_logging(config.logging)
+    try:
+        run_async(_serve(config, writer.report))
+    finally:
+        writer.close()
+
+
+if __name__ == "__main__":
+    _main()

@@ -1,0 +1,221 @@
+"""The rounds of the run: a fault under load, and then the checks.
+
+A restart would hide a leak, so the first member is never killed. The upgrade restarts it, and
+therefore happens during the warm-up, which is the first sixth of the run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import signal
+import sys
+import time
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import cycle
+from pathlib import Path
+from typing import Final
+
+from mosaik import GroupKey
+from mosaik.errors import MosaikError
+from mosaik.machines.key_value import Get
+from mosaik.testing import Cluster, ClusterNode
+from mosaik.testing.processes.process import ProcessEvent
+from tests.endurance import machines, member
+from tests.endurance.usage import Usage, measure
+from tests.endurance.workload import TIMEOUT, Site, Workload, connect, until
+from tests.processes.support.kills import FAST
+
+__all__ = ["Run", "make_cluster"]
+
+# The fractions of the run at which these happen.
+_UPGRADE: Final = 1 / 24
+_END_OF_WARM_UP: Final = 1 / 6
+_ROTATION: Final = 1 / 2
+#: The range of a fault's duration in seconds: from below an election timeout to beyond a lock's TTL.
+_FAULT_SECONDS: Final = (0.2, 6.0)
+
+
+def make_cluster(directory: Path, storage: str) -> Cluster:
+    """Return three members that run `member`, connected through a proxy."""
+    cluster = Cluster(
+        directory,
+        storage=storage,
+        consensus=FAST,
+        snapshots={"entries": 500},
+        machine=f"{machines.__name__}:Ledger",
+        instrumented=True,
+        wrapper=[sys.executable, "-m", member.__name__],
+    )
+    for node in cluster:
+        node.settings["storage"]["url"] = node.storage.removeprefix("switched+")
+    return cluster
+
+
+class Run:
+    """A started cluster, its clients and its faults.
+
+    Attributes:
+        samples: Each member's usage at the end of each round after the warm-up.
+    """
+
+    def __init__(self, cluster: Cluster, seconds: float, seed: int) -> None:
+        self.samples: Final[dict[str, list[Usage]]] = {node.name: [] for node in cluster}
+        self._cluster: Final = cluster
+        self._seconds: Final = seconds
+        self._started: Final = time.monotonic()
+        self._rng: Final = random.Random(seed)
+        self._workload: Final = Workload(len(cluster.nodes), seed)
+        self._counts: Final = self._workload.counts
+        self._faults: Final = cycle((self._kill, self._pause, self._partition))
+
+    async def run(self) -> Counter[str]:
+        """Run all rounds, and return what was done and checked."""
+        cluster = self._cluster
+        await cluster.wait_online(timeout=TIMEOUT)
+        both = cluster.key.successor()
+        async with self._clients(cluster.key):
+            await self._rounds_until(_UPGRADE)
+            await self._round(self._upgrade)
+            await self._rounds_until(_ROTATION)
+            await self._round(lambda: self._replace_key(both))
+        async with self._clients(both.keys[0]):
+            await self._round(self._retire_key)
+            await self._rounds_until(1)
+            await self._workload.check_window()
+        # The others have lost their counts in restarts.
+        return self._counts + Counter[str](_progress(cluster.nodes[0])["counts"])
+
+    @asynccontextmanager
+    async def _clients(self, key: GroupKey) -> AsyncGenerator[None]:
+        self._workload.sites = [connect(self._cluster, node, key) for node in self._cluster]
+        async with AsyncExitStack() as stack:
+            for site in self._workload.sites:
+                stack.push_async_callback(_close, site)
+            async with self._workload.watches():
+                yield
+
+    def _elapsed(self) -> float:
+        return time.monotonic() - self._started
+
+    async def _rounds_until(self, fraction: float) -> None:
+        while self._elapsed() < fraction * self._seconds:
+            await self._round(next(self._faults))
+
+    async def _round(self, disturb: Callable[[], Awaitable[str]]) -> None:
+        async with self._workload.load():
+            await asyncio.sleep(self._rng.uniform(1, 3))
+            what = await disturb()
+            await self._wait_for_recovery()
+            await asyncio.sleep(1)
+        await self._workload.check_window()
+        await self._workload.check_ledger(self._counts["upgrades"])
+        usages = [measure(node.process.pid, node.data_dir) for node in self._cluster]
+        if self._elapsed() > _END_OF_WARM_UP * self._seconds:
+            for samples, usage in zip(self.samples.values(), usages, strict=True):
+                samples.append(usage)
+        print(
+            f"{self._elapsed():5.0f} s  {what:<32}{self._counts['operations']:>8} operations",
+            *(
+                f"{each.memory:5.1f} MiB {each.descriptors} fds {each.disk:4.1f} MiB"
+                for each in usages
+            ),
+            sep=" | ",
+            flush=True,
+        )
+
+    async def _wait_for_recovery(self) -> None:
+        """Wait until each member serves, and has received a new item from every member's stream."""
+        cluster, now = self._cluster, time.monotonic()
+        for node in cluster:
+            await until(
+                lambda node=node: (
+                    sum(at > now for at in _progress(node)["heard"].values()) == len(cluster.nodes)
+                ),
+                f"{node.name} hears every producer",
+            )
+        await cluster.wait_online(timeout=TIMEOUT)
+
+    async def _choose_victim(self, among: tuple[ClusterNode, ...]) -> tuple[ClusterNode, str]:
+        leader = await self._cluster.leader(timeout=TIMEOUT)
+        victim = leader if leader in among and self._rng.random() < 0.5 else self._rng.choice(among)
+        return victim, f"{victim.name} ({'leader' if victim is leader else 'follower'})"
+
+    async def _kill(self) -> str:
+        # A crash between a failing command and its verdict stops the group by design.
+        index = await self._workload.fail_command()
+        await until(
+            lambda: all(_progress(node)["ledger"] >= index for node in self._cluster),
+            "every member has the verdict",
+        )
+        victim, name = await self._choose_victim(self._cluster.nodes[1:])
+        await victim.kill()
+        assert victim.process.exit_status == -signal.SIGKILL, f"{name} exited on its own"
+        await asyncio.sleep(self._rng.uniform(*_FAULT_SECONDS))
+        await victim.start()
+        self._counts["kills"] += 1
+        return f"killed {name}"
+
+    async def _pause(self) -> str:
+        victim, name = await self._choose_victim(self._cluster.nodes)
+        await self._isolate(victim.pause, victim.resume)
+        self._counts["pauses"] += 1
+        return f"paused {name}"
+
+    async def _partition(self) -> str:
+        victim, name = await self._choose_victim(self._cluster.nodes)
+        await self._isolate(lambda: self._cluster.partition([victim]), self._cluster.heal)
+        self._counts["partitions"] += 1
+        return f"cut off {name}"
+
+    async def _isolate(self, begin: Callable[[], None], end: Callable[[], None]) -> None:
+        """Inject a fault while a failing command is on its way, and undo it."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._workload.fail_command())
+            await asyncio.sleep(self._rng.uniform(0, 0.01))
+            begin()
+            await asyncio.sleep(self._rng.uniform(*_FAULT_SECONDS))
+            end()
+
+    async def _upgrade(self) -> str:
+        for node in self._cluster:
+            await node.deploy(f"{machines.__name__}:LedgerV2")
+            await node.wait_for_event("ledger online", timeout=TIMEOUT)
+        self._counts["upgrades"] += 1
+        return "upgraded the application"
+
+    async def _replace_key(self, both: GroupKey) -> str:
+        (path := self._cluster.directory / "group.key").unlink()
+        both.write_file(path)
+        for node in self._cluster:
+            node.process.send_signal(signal.SIGHUP)
+            await node.wait_for_event("key replaced", timeout=TIMEOUT)
+        return "added a new key"
+
+    async def _retire_key(self) -> str:
+        node = await self._cluster.leader(timeout=TIMEOUT)
+        node.process.send_signal(signal.SIGUSR1)
+        event = await node.wait_for_event("key retired", timeout=TIMEOUT)
+        assert not event["removed"], f"the rotation removed {event['removed']}"
+        old = self._cluster.client(machine=machines.store(), timeout=3)
+        try:
+            await old.query(Get("any"))
+        except MosaikError:
+            self._counts["key rotations"] += 1
+            return "retired the old key"
+        finally:
+            await old.close()
+        raise AssertionError("the old key still opens the group")
+
+
+async def _close(site: Site) -> None:
+    await asyncio.gather(site.keys.close(), site.ledger.close())
+
+
+def _progress(node: ClusterNode) -> ProcessEvent:
+    """Return a member's latest report."""
+    assert node.is_running, f"{node.name} exited on its own; see its log"
+    reports = (each for each in reversed(node.process.events) if each["event"] == "progress")
+    return next(reports, {"ledger": 0, "heard": {}})

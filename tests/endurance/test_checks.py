@@ -1,0 +1,69 @@
+"""The checks of the endurance run fail when they should."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from mosaik.machines.events import Event
+from mosaik.primitives.ids import PeerId
+from mosaik.streams import Gap
+from tests.endurance import run
+from tests.endurance.member import Listener, Tick
+from tests.endurance.usage import Usage, measure, trends
+from tests.endurance.workload import Mirror
+
+
+@pytest.mark.parametrize(
+    ("resource", "leak"), [("memory", 0.03), ("descriptors", 0.05), ("disk", 0.01), (None, 0)]
+)
+def test_trends_find_a_small_leak_per_round_under_a_sawtooth(
+    resource: str | None, leak: float
+) -> None:
+    samples: list[Usage] = []
+    for number in range(300):
+        usage = Usage(65 + number % 5, 28 + number % 7, 4 + number % 5)._asdict()
+        samples.append(Usage(*(usage[name] + number * leak * (name == resource) for name in usage)))
+    growing = [each.resource for each in trends({"node": samples}) if not each.is_flat]
+    assert growing == ([resource] if resource else [])
+
+
+def test_measure_counts_the_files_in_the_data_directory(tmp_path: Path) -> None:
+    (tmp_path / "snapshots").mkdir()
+    with (tmp_path / "snapshots" / "one").open("wb") as file:
+        file.write(os.urandom(2 << 20))
+        os.fsync(file)
+    usage = measure(os.getpid(), tmp_path)
+    assert usage.disk > 1
+    assert usage.memory > 1
+    assert usage.descriptors >= 3
+
+
+@pytest.mark.parametrize("order", [(0, 2), (0, 1, 1), (1,), (0, 1, 2, 3)], ids=str)
+def test_mirror_refuses_a_lost_or_repeated_event_and_a_falling_token(
+    order: tuple[int, ...],
+) -> None:
+    events: list[Event[bytes | None]] = []
+    for revision, token in enumerate((b"9", b"10", b"10", b"9"), 2):
+        events.append(Event(revision, "data/fence", token, events[-1].item if events else None, 0))
+    mirror = Mirror()
+    for position in order[:-1]:
+        mirror.apply(events[position])
+    with pytest.raises(AssertionError):
+        mirror.apply(events[order[-1]])
+
+
+def test_listener_accepts_missing_items_only_after_a_gap() -> None:
+    listener, producer = Listener(), PeerId("07" * 32)
+    listener.on_tick(Tick(str(producer), 0, 1, 0))
+    listener.on_gap(Gap(producer, 2))
+    listener.on_tick(Tick(str(producer), 0, 4, 0))
+    with pytest.raises(AssertionError):
+        listener.on_tick(Tick(str(producer), 0, 6, 0))
+
+
+def test_members_use_the_backend_without_a_fault_wrapper(tmp_path: Path) -> None:
+    cluster = run.make_cluster(tmp_path, "lmdb")
+    assert {node.settings["storage"]["url"] for node in cluster} == {"lmdb"}

@@ -1,0 +1,72 @@
+"""What a member takes from its machine, and whether that stays flat."""
+
+from __future__ import annotations
+
+import mmap
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+__all__ = ["Trend", "Usage", "measure", "trends"]
+
+_MIB: Final = 1024 * 1024
+
+
+class Usage(NamedTuple):
+    """One sample. Memory is the resident set, and both it and the disk are in MiB."""
+
+    memory: float
+    descriptors: float
+    disk: float
+
+
+class _Rule(NamedTuple):
+    summarize: Callable[[Sequence[float]], float]
+    limit: Callable[[float], float]
+
+
+# Restarts and pruning make memory and disk saw-toothed, so their peaks are compared. Clients move
+# from member to member with their connections, but a leak would raise the fewest descriptors too.
+_RULES: Final = {
+    "memory": _Rule(max, lambda early: early * 1.05),
+    "descriptors": _Rule(min, lambda early: early + 4),
+    "disk": _Rule(max, lambda early: early * 1.1 + 0.5),
+}
+
+
+class Trend(NamedTuple):
+    """One resource of one member, in the first and in the last third of the samples."""
+
+    member: str
+    resource: str
+    early: float
+    late: float
+    limit: float
+
+    @property
+    def is_flat(self) -> bool:
+        return self.late <= self.limit
+
+
+def measure(pid: int, data_dir: Path) -> Usage:
+    """Sample a running process and its data directory."""
+    process, disk = Path(f"/proc/{pid}"), 0
+    for path in data_dir.rglob("*"):
+        with suppress(FileNotFoundError):  # An old snapshot may just have been deleted.
+            disk += path.stat().st_blocks * 512
+    resident = int((process / "statm").read_text().split()[1]) * mmap.PAGESIZE
+    return Usage(resident / _MIB, len(list((process / "fd").iterdir())), disk / _MIB)
+
+
+def trends(samples: Mapping[str, Sequence[Usage]]) -> list[Trend]:
+    """Return the trends in each member's samples, which must have been taken after the warm-up."""
+    found: list[Trend] = []
+    for member, usages in samples.items():
+        third = len(usages) // 3
+        assert third, f"{len(usages)} samples show no trend; run for longer"
+        for resource, rule in _RULES.items():
+            values = [getattr(usage, resource) for usage in usages]
+            early, late = rule.summarize(values[:third]), rule.summarize(values[-third:])
+            found.append(Trend(member, resource, early, late, rule.limit(early)))
+    return found

@@ -1,0 +1,265 @@
+"""The clients of the run, and the checks of what they see.
+
+The run has rounds of one fault each. A *window* is a set of keys that is used in two consecutive
+rounds, and is then checked and deleted. So the checks need bounded time and memory, and each
+acknowledged write is read again after the next fault.
+
+A `Client` waits longer than any fault lasts, so an error from one fails the run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter, defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+import pytest
+
+from mosaik import Client, GroupKey, MosaikError, Rejected
+from mosaik.coordination import KV, LeaseIsAlive, Lock, LockLease
+from mosaik.errors import CommandFailed, LeaseLost
+from mosaik.machines.events import Event, Item
+from mosaik.machines.key_value import Delete, Get, Put
+from mosaik.testing import Cluster, ClusterNode, Recorder
+from mosaik.testing.linearizability import KeyValueModel, assert_linearizable
+from mosaik.transport.tls import TlsTransport
+from tests.endurance.machines import Ledger, store
+from tests.endurance.member import LEDGER
+
+__all__ = ["TIMEOUT", "Mirror", "Site", "Workload", "connect", "until"]
+
+#: Seconds after which a call or a wait fails the run.
+TIMEOUT: Final = 90.0
+_KEYS_PER_WINDOW: Final = 6
+_LOCK_TTL: Final = 3.0
+_FENCE: Final = "data/fence"
+_END_OF_ROUND: Final = "data/end-of-round"
+
+
+async def until(condition: Callable[[], object], what: str) -> None:
+    """Wait for a condition that has no event."""
+    deadline = asyncio.get_running_loop().time() + TIMEOUT
+    while not condition():
+        assert asyncio.get_running_loop().time() < deadline, f"waited in vain until {what}"
+        await asyncio.sleep(0.05)
+
+
+class Mirror:
+    """A copy of the store that follows a watch. It checks that no event is lost, repeated or late."""
+
+    def __init__(self) -> None:
+        self.revision = 0
+        self.items: Final[dict[str, Item]] = {}
+        #: The values that were put, by key, until their window is checked.
+        self.values: Final[defaultdict[str, set[bytes]]] = defaultdict(set)
+
+    def apply(self, event: Event[bytes | None]) -> None:
+        known = self.items.pop(event.key, None)
+        assert event.revision >= self.revision, f"{event} came after revision {self.revision}"
+        assert event.previous == known, f"{event} does not follow {known}"
+        self.revision = event.revision
+        if (item := event.item) is None:
+            return
+        self.items[event.key] = item
+        if event.key == _FENCE:
+            assert not known or int(known.value) <= int(item.value), f"the token fell: {event}"
+        elif event.key != _END_OF_ROUND:
+            self.values[event.key].add(item.value)
+
+
+class Site(NamedTuple):
+    """The clients that share one member's side of every partition."""
+
+    node: ClusterNode
+    keys: Client[Any, Any, Any]
+    ledger: Client[Any, Any, Any]
+
+
+def connect(cluster: Cluster, node: ClusterNode, key: GroupKey) -> Site:
+    """Return new clients with a key. The caller closes them."""
+    client = partial(
+        Client[Any, Any, Any],
+        cluster.network,
+        bootstrap=cluster.addresses,
+        timeout=TIMEOUT,
+        transport=partial(TlsTransport, source=node.settings["network"]["source"]),
+    )
+    keys, ledger = (
+        client(key=key, machine=store()),
+        client(key=key.derive(LEDGER), machine=Ledger()),
+    )
+    return Site(node, keys, ledger)
+
+
+class Workload:
+    """Reads, writes, locks, watches, timers and failing commands.
+
+    Attributes:
+        sites: The clients. Set or replace them while there is neither `load` nor `watches`.
+        counts: What was done and checked so far.
+    """
+
+    def __init__(self, sites: int, seed: int) -> None:
+        self.sites: list[Site] = []
+        self.counts: Final[Counter[str]] = Counter()
+        self._rng: Final = random.Random(seed)
+        self._values: Final = (b"%d" % number for number in count())
+        self._mirrors: Final = [Mirror() for _ in range(sites)]
+        self._windows: Final = {0: Recorder(key_of=KeyValueModel.key_of)}
+        self._totals: Final[list[int]] = []
+        self._last_lease: LockLease | None = None
+
+    @asynccontextmanager
+    async def watches(self) -> AsyncGenerator[None]:
+        """Keep a mirror up to date at each site during the block."""
+
+        async def follow(site: Site, mirror: Mirror) -> None:
+            async for event in KV(site.keys).watch(
+                "data/", since=mirror.revision, details=True, timeout=TIMEOUT
+            ):
+                mirror.apply(event)
+                self.counts["events"] += 1
+
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(each) for each in map(follow, self.sites, self._mirrors)]
+            yield
+            for task in tasks:
+                task.cancel()
+
+    @asynccontextmanager
+    async def load(self) -> AsyncGenerator[None]:
+        """Open a window, and keep every site busy during the block."""
+        self._windows[max(self._windows) + 1] = Recorder(key_of=KeyValueModel.key_of)
+        is_running = True
+
+        async def repeat(call: Callable[[Site], Awaitable[None]], site: Site) -> None:
+            while is_running:
+                await call(site)
+                await asyncio.sleep(self._rng.uniform(0, 0.05))  # leave the processor to the nodes
+
+        # One task only reads, so that a blocked write does not keep it from a deposed leader.
+        calls = (self._read, self._write, self._ask_member, self._book, self._hold_lock)
+        async with asyncio.TaskGroup() as tasks:
+            for site in self.sites:
+                for call in calls:
+                    tasks.create_task(repeat(call, site))
+            yield
+            is_running = False
+
+    def _choose_key(self) -> tuple[Recorder, str]:
+        window = self._rng.choice(list(self._windows))
+        return self._windows[window], self._rng.choice(_keys_of(window))
+
+    def _choose_command(self, key: str) -> object:
+        draw, item = self._rng.random(), self._mirrors[0].items.get(key)
+        if draw < 0.4:
+            return KeyValueModel.compare_and_swap(key, item and item.value, next(self._values))
+        return Put(key, next(self._values)) if draw < 0.9 else Delete(key)
+
+    async def _read(self, site: Site) -> None:
+        recorder, key = self._choose_key()
+        await recorder.query(site.keys, Get(key), client=f"reader at {site.node.name}")
+
+    async def _write(self, site: Site) -> None:
+        recorder, key = self._choose_key()
+        command = self._choose_command(key)
+        await recorder.execute(site.keys, command, client=f"writer at {site.node.name}")
+
+    async def _ask_member(self, site: Site) -> None:
+        """Use the member's own handle, which fails while the member is down or cut off."""
+        recorder, key = self._choose_key()
+        with suppress(MosaikError):
+            if self._rng.random() < 0.5:
+                await recorder.query(site.node, Get(key), client=site.node.name)
+            else:
+                await recorder.execute(site.node, self._choose_command(key), client=site.node.name)
+            self.counts["calls through members"] += 1
+
+    async def _book(self, site: Site) -> None:
+        draw = self._rng.random()
+        if draw < 0.7:
+            self._totals.append((await site.ledger.execute(Ledger.add())).result)
+        elif draw < 0.9:
+            await site.ledger.execute(Ledger.arm(self._rng.randrange(3)))
+            self.counts["timers"] += 1
+        else:
+            with pytest.raises(Rejected, match="refused on purpose"):
+                await site.ledger.execute(Ledger.refuse())
+
+    async def _hold_lock(self, site: Site) -> None:
+        try:
+            async with Lock(site.keys, "lock", ttl=_LOCK_TTL) as lease:
+                self._check_handover(lease)
+                # These writes ignore a loss of the lock. The condition must stop them then.
+                for _ in range(self._rng.randrange(1, 5)):
+                    written = await KV(site.keys).transaction(
+                        when=[LeaseIsAlive(lease.id)], then=[Put(_FENCE, b"%d" % lease.token)]
+                    )
+                    assert written or not lease.is_held, f"{lease.token} was revoked while held"
+                    self.counts["fenced writes" if written else "late writes refused"] += 1
+                    await asyncio.sleep(0.05)
+        except LeaseLost:
+            self.counts["locks lost"] += 1
+
+    def _check_handover(self, lease: LockLease) -> None:
+        if not lease.is_held:  # The news of the grant took longer than the lease.
+            return
+        if (last := self._last_lease) is not None:
+            assert last.token < lease.token, f"the token fell from {last.token} to {lease.token}"
+            assert not last.is_held, f"the tokens {last.token} and {lease.token} overlap"
+        self._last_lease = lease
+        self.counts["locks"] += 1
+
+    async def fail_command(self) -> int:
+        """Execute a command that changes the state and raises. Return an index after its verdict."""
+        ledger = self._rng.choice(self.sites).ledger
+        with pytest.raises(CommandFailed, match="failed on purpose"):
+            await ledger.execute(Ledger.fail())
+        self.counts["failed commands"] += 1
+        applied = await ledger.execute(Ledger.add())
+        self._totals.append(applied.result)
+        return int(applied)
+
+    async def check_window(self) -> None:
+        """Check the oldest window through every member and every watch, and delete it."""
+        window, store = min(self._windows), KV(self.sites[0].keys)
+        recorder = self._windows.pop(window)
+        for site in self.sites:
+            for key in _keys_of(window):
+                await recorder.query(site.node, Get(key), client=site.node.name)
+        operations = recorder.history.operations()
+        await asyncio.to_thread(assert_linearizable, operations, KeyValueModel())
+        self.counts["operations"] += len(operations)
+        self.counts["unknown outcomes"] += sum(each.ended is None for each in operations)
+
+        await store.delete_prefix(f"data/{window}/")
+        end = await store.put(_END_OF_ROUND, b"")
+        await until(lambda: all(each.revision >= end for each in self._mirrors), "watches catch up")
+        commands = (each.command for each in recorder.acknowledged)
+        acknowledged = {each.value for each in commands if isinstance(each, Put)}
+        for mirror in self._mirrors:
+            seen = {value for key in _keys_of(window) for value in mirror.values.pop(key, ())}
+            assert acknowledged <= seen, f"a watch missed the values {acknowledged - seen}"
+
+    async def check_ledger(self, migrations: int) -> None:
+        """Check that each addition, timer and migration took effect once, and no failed command did."""
+        ledger, before = self.sites[0].ledger, self.counts["additions"]
+        total, timers = before + len(self._totals), self.counts["timers"]
+        assert sorted(self._totals) == list(range(before + 1, total + 1)), sorted(self._totals)
+        self.counts["additions"] = total
+        self._totals.clear()
+        async with asyncio.timeout(TIMEOUT):
+            while (books := await ledger.query(Ledger.books())).fired < timers or (
+                books.migrations < migrations
+            ):
+                await asyncio.sleep(0.1)
+        assert books == (total, timers, timers, 0, migrations), f"{books} after {self.counts}"
+
+
+def _keys_of(window: int) -> list[str]:
+    return [f"data/{window}/{slot}" for slot in range(_KEYS_PER_WINDOW)]
