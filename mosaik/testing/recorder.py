@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Hashable
-from contextlib import contextmanager
+from collections.abc import Callable, Hashable
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, Final
@@ -54,22 +53,13 @@ class Recorder:
         history: The recorded operations, for `assert_linearizable`.
         acknowledged: The acknowledged commands in the order of their replies, for
             `assert_nothing_lost`.
-        leader_changes: The start and end of each `leader_change` block, on the history's clock.
     """
 
     def __init__(self, key_of: Callable[[Any], Hashable] | None = None) -> None:
         self.history: Final = History()
         self.acknowledged: Final[list[AcknowledgedCommand]] = []
-        self.leader_changes: Final[list[tuple[float, float]]] = []
         self._key_of: Final = key_of or self._default_key
         self._keyed: bool | None = None
-
-    @contextmanager
-    def leader_change(self) -> Generator[None]:
-        """Return a context manager that records its block as a leader change in `leader_changes`."""
-        start = self.history.mark()
-        yield
-        self.leader_changes.append((start, self.history.mark()))
 
     async def execute(self, target: _Target, command: Any, *, client: Hashable = None) -> Any:
         """Execute a command and record its outcome.

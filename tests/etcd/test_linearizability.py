@@ -15,8 +15,9 @@ import pytest
 
 from mosaik.machines import Map
 from mosaik.testing import Cluster
-from mosaik.testing.linearizability import History, assert_linearizable, assert_not_vacuous
+from mosaik.testing.linearizability import History, assert_linearizable
 from tests.etcd.servers import address_of, mosaik_members, wait_until_serving
+from tests.testing.linearizability.vacuity import assert_not_vacuous
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]

@@ -67,16 +67,6 @@ async def test_recorder_copies_commands_and_results() -> None:
     assert recorder.acknowledged[0].command.value == ["red"]
 
 
-async def test_recorder_times_leader_changes_on_history_clock() -> None:
-    recorder = Recorder()
-    await recorder.query(FakeNode("red"), GET)
-    with recorder.leader_change():
-        await recorder.query(FakeNode("red"), GET)
-    ((began, ended),) = recorder.leader_changes
-    before, during = recorder.history.operations()
-    assert (before.ended or 0) < began < during.call < (during.ended or 0) < ended
-
-
 @pytest.mark.parametrize(
     "error",
     [

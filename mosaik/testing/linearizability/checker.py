@@ -46,7 +46,6 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.testing.linearizability.history import UNKNOWN, Operation
 from mosaik.testing.linearizability.model import ILLEGAL, MapModel, Model
-from mosaik.testing.linearizability.vacuity import Vacuous
 
 #: The maximum number of operations in each list of a failure message.
 _MAX_SHOWN = 5
@@ -111,6 +110,10 @@ class NotLinearizable(AssertionError):
 
 class Undecided(AssertionError):
     """The search reached its step limit. The history may or may not be linearizable."""
+
+
+class Vacuous(AssertionError):
+    """The history exercises too little for its linearizability to mean anything."""
 
 
 def assert_linearizable(

@@ -25,10 +25,12 @@ from mosaik.errors import Offline, OutcomeUnknown, QueryOffline
 from mosaik.machines import Counter
 from mosaik.machines.key_value import Delete, Get, Put, Transaction
 from mosaik.testing import Cluster, Recorder
-from mosaik.testing.linearizability import KeyValueModel, assert_linearizable, assert_not_vacuous
+from mosaik.testing.linearizability import assert_linearizable
 from tests.processes.support import fencing, key_value, suspension
 from tests.processes.support.kills import FAST, FREQUENT_SNAPSHOTS
 from tests.processes.support.leader_faults import LEADER_FAULTS, failed_leader
+from tests.testing.linearizability.key_value_model import KeyValueModel
+from tests.testing.linearizability.vacuity import assert_not_vacuous
 
 __all__ = ["counter", "history"]
 
@@ -96,6 +98,7 @@ class _Workload:
 
     def __init__(self, seed: int) -> None:
         self.recorder: Final = Recorder(key_of=KeyValueModel.key_of)
+        self.leader_changes: Final[list[tuple[float, float]]] = []
         self._rng: Final = random.Random(seed)
         self._values: Final = (b"%d" % number for number in count())
         self._known: Final[dict[str, bytes | None]] = {}
@@ -103,7 +106,7 @@ class _Workload:
     async def call(self, client: Client[Any, Any, Any], name: str, *, only_reads: bool) -> None:
         await asyncio.sleep(self._rng.uniform(0, 0.02))  # leave the processor to the nodes
         slot, draw = self._rng.randrange(_KEYS), self._rng.random()
-        key = f"{(len(self.recorder.leader_changes) + slot % 2) // 2}-{slot}"
+        key = f"{(len(self.leader_changes) + slot % 2) // 2}-{slot}"
         command: object = Delete(key)
         if draw < 0.6:
             command = KeyValueModel.compare_and_swap(key, self._known.get(key), next(self._values))
@@ -147,15 +150,16 @@ async def history(faults: int, seed: int, directory: Path) -> dict[str, int]:
             for fault in islice(cycle((*LEADER_FAULTS, "suspend")), faults):
                 await progress()
                 async with AsyncExitStack() as during_fault:
-                    with recorder.leader_change():
-                        await during_fault.enter_async_context(failed_leader(cluster, fault))
+                    began = recorder.history.mark()
+                    await during_fault.enter_async_context(failed_leader(cluster, fault))
+                    workload.leader_changes.append((began, recorder.history.mark()))
                     await progress()
             await progress()
     operations = recorder.history.operations()
     assert_linearizable(operations, KeyValueModel())
     assert_not_vacuous(
         operations,
-        recorder.leader_changes,
+        workload.leader_changes,
         is_read=lambda each: isinstance(each.input, Get),
         is_exchange=lambda each: isinstance(each.input, Transaction),
         succeeded=lambda each: each.output is not None,

@@ -22,13 +22,11 @@ from typing import Any, Final
 from mosaik.errors import MosaikError
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
-from mosaik.testing.linearizability import (
-    assert_not_vacuous,
-)
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
 from tests.storage.stores import encrypted_stores
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
+from tests.testing.linearizability.vacuity import assert_not_vacuous
 
 __all__ = ["KillRun", "run"]
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TextIO
 
-from mosaik.testing.linearizability import Operation, assert_not_vacuous
+from mosaik.testing.linearizability import Operation
 from tests.simulation import Scenario, Simulation
 from tests.simulation.world.node import SimNode
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
+from tests.testing.linearizability.vacuity import assert_not_vacuous
 
 __all__ = ["LeaderTrackingSimulation", "busier", "workload_operations"]
 

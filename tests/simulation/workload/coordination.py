@@ -43,17 +43,13 @@ from mosaik.machines.key_value import (
     Transaction,
 )
 from mosaik.primitives.position import Applied, Cursor
-from mosaik.testing.linearizability import (
-    History,
-    KeyValueModel,
-    Vacuous,
-    assert_not_vacuous,
-    check_linearizable,
-)
+from mosaik.testing.linearizability import History, Vacuous, check_linearizable
 from tests.simulation.checks import Property
 from tests.simulation.checks.key_value import Holding
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.world import World
+from tests.testing.linearizability.key_value_model import KeyValueModel
+from tests.testing.linearizability.vacuity import assert_not_vacuous
 
 __all__ = ["CoordinationWorkload"]
 

@@ -10,8 +10,8 @@ from mosaik.testing.linearizability import (
     assert_linearizable,
     check_linearizable,
 )
-from mosaik.testing.linearizability.vacuity import Predicate
 from tests.testing.linearizability.kinds import inserted, is_read
+from tests.testing.linearizability.vacuity import Predicate
 
 
 def assert_linearizable_and_stale_read_caught(operations: Sequence[Operation]) -> None:

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from mosaik.machines.key_value import Delete, Get, Item, Outcome, Put
-from mosaik.testing.linearizability import ILLEGAL, UNKNOWN, KeyValueModel
+from mosaik.testing.linearizability import ILLEGAL, UNKNOWN
+from tests.testing.linearizability.key_value_model import KeyValueModel
 
 swap = KeyValueModel.compare_and_swap
 

@@ -14,11 +14,11 @@ from mosaik.testing.linearizability import (
     Operation,
     Vacuous,
     assert_linearizable,
-    assert_not_vacuous,
     check_linearizable,
 )
 from tests.testing.linearizability.register import ABSENT, CompareExchange, Read, Register, Write
 from tests.testing.linearizability.stale import with_stale_read
+from tests.testing.linearizability.vacuity import assert_not_vacuous
 
 
 def is_read(each: Operation) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Sequence
 from itertools import pairwise
 from typing import Final
 
-from mosaik.testing.linearizability.history import Operation
+from mosaik.testing.linearizability import Operation, Vacuous
 
 #: The minimum fraction of completed operations that are reads, and that are exchanges.
 _MIN_KIND: Final = 0.05
@@ -17,10 +17,6 @@ _MIN_CONCURRENT: Final = 0.1
 _MIN_CONCURRENT_ON_KEY: Final = 0.01
 
 Predicate = Callable[[Operation], bool]
-
-
-class Vacuous(AssertionError):
-    """The history exercises too little for its linearizability to mean anything."""
 
 
 def _returned_true(each: Operation) -> bool:
