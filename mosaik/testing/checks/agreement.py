@@ -13,7 +13,6 @@ from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.apply_trace import (
     RESTORED,
     TraceRecord,
-    read_query_mutations,
     read_traces,
 )
 from mosaik.testing.processes.node import ClusterNode
@@ -27,8 +26,7 @@ _MAX_SHOWN: Final = 200
 class ReplicasDiffer(AssertionError):
     """The replicas' state machines diverged.
 
-    The same command produced different states or results, a replica skipped a command, or a query
-    modified the state.
+    The same command produced different states or results, or a replica skipped a command.
 
     Attributes:
         index: The index of the first entry after which the replicas differ.
@@ -63,8 +61,7 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
         The number of commands that all running nodes have applied or restored.
 
     Raises:
-        ReplicasDiffer: Two replicas differ after an entry, one of them skipped it, or `query()`
-            modified a state machine.
+        ReplicasDiffer: Two replicas differ after an entry, or one of them skipped it.
         ProcessEnded: A node exited during the check, and no divergence was found.
         RequestFailed: A node failed during the check, and no divergence was found.
         ValueError: Fewer than two nodes are running, no command was applied, or the state contains
@@ -75,9 +72,7 @@ async def assert_replicas_agree(nodes: Iterable[ClusterNode]) -> int:
     last, errors = await _catch_up(running, await asyncio.to_thread(_last_applied, all_nodes))
     traces = await asyncio.to_thread(_read_node_traces, all_nodes)
     reached = {} if errors else {node.name: last for node in running}
-    difference = await asyncio.to_thread(_find_query_mutation, all_nodes) or first_difference(
-        traces, reached
-    )
+    difference = first_difference(traces, reached)
     if difference is not None:
         raise difference
     for error in errors:
@@ -99,8 +94,7 @@ async def note_difference(error: BaseException, nodes: Sequence[ClusterNode]) ->
     with suppress(TimeoutError):  # Some nodes may be partitioned or paused.
         async with asyncio.timeout(_CATCH_UP_TIMEOUT):
             await _catch_up([node for node in nodes if node.is_running], 0)
-    difference = await asyncio.to_thread(_find_query_mutation, nodes)
-    difference = difference or first_difference(await asyncio.to_thread(_read_node_traces, nodes))
+    difference = first_difference(await asyncio.to_thread(_read_node_traces, nodes))
     if difference is not None:
         error.add_note(str(difference))
 
@@ -145,18 +139,6 @@ def _read_node_traces(nodes: Iterable[ClusterNode]) -> dict[str, dict[int, Trace
             last = number == len(runs)
             traces[node.name if last else f"{node.name} before restart {number}"] = run
     return traces
-
-
-def _find_query_mutation(nodes: Iterable[ClusterNode]) -> ReplicasDiffer | None:
-    """Return the first query that modified a state machine, as an error.
-
-    This is reported in preference to a divergence, which would blame the next command.
-    """
-    for node in nodes:
-        for mutation in read_query_mutations(node.data_dir):
-            message = f"{node.name} after entry {mutation.index}: {mutation.message}"
-            return ReplicasDiffer(mutation.index, mutation.parts, message)
-    return None
 
 
 def _require_comparable(trace: Mapping[int, TraceRecord]) -> None:

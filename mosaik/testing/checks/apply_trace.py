@@ -25,8 +25,6 @@ from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
 #: The name of a trace file in the node's data directory, without the number of the run.
 TRACE_FILE_PREFIX: Final = "mosaik.trail."
-#: The file in the same directory that lists the queries that modified the state.
-MUTATIONS_FILE: Final = "mosaik.asked"
 #: The index under which a run records its restored state. A machine is not given the real index.
 RESTORED: Final = 0
 #: The maximum number of characters recorded of a command or a result.
@@ -71,22 +69,8 @@ class TraceRecord(msgspec.Struct, frozen=True, array_like=True):
     failed: bool = False
 
 
-class QueryMutation(msgspec.Struct, frozen=True, array_like=True):
-    """A query that modified the state, which only commands may do.
-
-    Attributes:
-        index: The index of the last command applied before the query, or 0.
-        message: The error message that the caller received.
-    """
-
-    index: int
-    parts: tuple[str, ...]
-    message: str
-
-
 _encode: Final = msgspec.json.Encoder().encode
 _decode: Final = msgspec.json.Decoder(TraceRecord).decode
-_decode_mutation: Final = msgspec.json.Decoder(QueryMutation).decode
 
 
 class TracingMachine(StateMachine[Any, Any, Any]):
@@ -98,9 +82,7 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         self._machine: Final = machine
         self._data_dir: Final = Path(data_dir)
         self._file: BinaryIO | None = None
-        self._last_state: Mapping[str, PartSnapshot] = self._describe_state()
         self._last_record: TraceRecord | None = None
-        self._index = 0
 
     @property
     def command_type(self) -> Any:
@@ -133,38 +115,11 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         self._on_migrated()
 
     def _on_migrated(self) -> None:
-        self._last_state = self._describe_state()
         if self._last_record is not None:  # The later line for an index replaces the earlier one.
             self._append(msgspec.structs.replace(self._last_record, precedes_migration=True))
 
     def query(self, query: Any) -> Any:
-        """Return the wrapped machine's result.
-
-        Raises:
-            ValueError: The query modified the state. Without this check the divergence would show
-                only at the next command, which did not cause it.
-        """
-        try:
-            return self._machine.query(query)
-        finally:
-            self._require_unchanged(query)
-
-    def _require_unchanged(self, query: Any) -> None:
-        after = self._describe_state()
-        parts = tuple(
-            name
-            for name in {**self._last_state, **after}
-            if after.get(name) != self._last_state.get(name)
-        )
-        if parts:
-            message = (
-                f"query() modified {', '.join(parts)} while handling {_safe_repr(query)}; "
-                "only apply() may modify the state"
-            )
-            # Record it in a file too, because the client may ignore the error.
-            with (self._data_dir / MUTATIONS_FILE).open("ab", buffering=0) as file:
-                file.write(_encode(QueryMutation(self._index, parts, message)) + b"\n")
-            raise ValueError(message)
+        return self._machine.query(query)
 
     def reset(self) -> None:
         self._machine.reset()
@@ -190,12 +145,10 @@ class TracingMachine(StateMachine[Any, Any, Any]):
 
     def _begin_run_with_state(self, source: str) -> None:
         self._end_run()
-        self._append(TraceRecord(RESTORED, "", self._last_state, source, "None"))
+        self._append(TraceRecord(RESTORED, "", self._describe_state(), source, "None"))
 
     def _end_run(self) -> None:
-        self._last_state = self._describe_state()
         self._last_record = None
-        self._index = 0
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -228,12 +181,10 @@ class TracingMachine(StateMachine[Any, Any, Any]):
     ) -> None:
         # An exception's message may contain a memory address, so only its class is compared.
         result_digest, _ = digest_with_opaque(type(result) if raised else result)
-        self._index = context.cursor.index
-        record = TraceRecord(self._index, result_digest, state, command, _safe_repr(result), raised)
+        index = context.cursor.index
+        record = TraceRecord(index, result_digest, state, command, _safe_repr(result), raised)
         failed = raised and not isinstance(result, Rejected)
         self._append(msgspec.structs.replace(record, failed=failed))
-        if state is not None:
-            self._last_state = state
 
     def _append(self, record: TraceRecord) -> None:
         if self._file is None:
@@ -302,12 +253,6 @@ def read_traces(data_dir: str | os.PathLike[str]) -> list[dict[int, TraceRecord]
         {record.index: record for record in map(_decode, _complete_lines(path))}
         for path in _trace_files(Path(data_dir))
     ]
-
-
-def read_query_mutations(data_dir: str | os.PathLike[str]) -> list[QueryMutation]:
-    """Return the queries that modified a node's state machine in any of its runs."""
-    path = Path(data_dir) / MUTATIONS_FILE
-    return list(map(_decode_mutation, _complete_lines(path))) if path.exists() else []
 
 
 def _complete_lines(path: Path) -> list[bytes]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,6 @@ from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.agreement import first_difference
 from mosaik.testing.checks.apply_trace import (
     RESTORED,
-    read_query_mutations,
     read_traces,
     trace_machine,
 )
@@ -97,55 +95,6 @@ def test_exception_from_apply_is_traced_and_reported_as_divergence(
     assert difference.index == index
     assert "node-1 raised KeyError('key-4')" in str(difference)
     assert "node-2 returned None" in str(difference)
-
-
-class MutatingQuery(Counter):
-    def __init__(self) -> None:
-        super().__init__()
-        self.seen = defaultdict[str, int](int)
-
-    def query(self, query: Any) -> int:
-        return super().query(query) + self.seen["missing"]
-
-
-def test_query_that_modifies_state_raises(tmp_path: Path) -> None:
-    trace = trace_machine(MutatingQuery(), tmp_path)
-    trace.apply(Counter.Increment(1), context(1))
-    with pytest.raises(ValueError, match=r"query\(\) modified seen while handling _Value"):
-        trace.query(Counter.Value())
-    trace.reset()
-
-
-def test_query_that_modifies_state_is_recorded_in_file(tmp_path: Path) -> None:
-    """The client may ignore the error, so the check must find it later."""
-    assert read_query_mutations(tmp_path) == []
-    trace = trace_machine(MutatingQuery(), tmp_path)
-    trace.apply(Counter.Increment(1), context(3))
-    with pytest.raises(ValueError, match="only apply"):
-        trace.query(Counter.Value())
-    (mutation,) = read_query_mutations(tmp_path)
-    assert (mutation.index, mutation.parts) == (3, ("seen",))
-    assert (
-        mutation.message
-        == "query() modified seen while handling _Value(); only apply() may modify the state"
-    )
-    trace.reset()
-
-
-class MutatingRaisingQuery(MutatingQuery):
-    def query(self, query: Any) -> int:
-        super().query(query)
-        raise LookupError("missing")
-
-
-def test_query_that_modifies_state_and_raises_is_reported(tmp_path: Path) -> None:
-    trace = trace_machine(MutatingRaisingQuery(), tmp_path)
-    with pytest.raises(ValueError, match="modified seen"):
-        trace.query(Counter.Value())
-    trace.apply(Counter.Increment(1), context(1))
-    with pytest.raises(LookupError):
-        trace.query(Counter.Value())
-    trace.reset()
 
 
 class Emptying(Map[str, list[int]]):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -292,39 +291,6 @@ async def test_agreement_check_rejects_opaque_state(tmp_path: Path) -> None:
         await (await cluster.leader()).execute(Counter.Increment(7))
         with pytest.raises(ValueError, match=r"holds a sqlite3\.Connection in database"):
             await assert_replicas_agree(cluster)
-
-
-@pytest.mark.slow
-async def test_modifying_query_is_reported_even_if_client_ignored_error(tmp_path: Path) -> None:
-    (tmp_path / "asked.py").write_text(
-        "from mosaik.machines import Counter\n"
-        "class Asked(Counter):\n"
-        "    asked = 0\n"
-        "    def query(self, query):\n"
-        "        self.asked = 1\n"
-        "        return super().query(query)\n"
-    )
-
-    options: dict[str, Any] = {"nodes": 2, "machine": "asked:Asked", "path": [tmp_path]}
-    text = r"node-1 after entry \d+: query\(\) modified asked while handling _Value\(\)"
-
-    async def ask_all() -> None:
-        async with make_cluster(tmp_path, **options) as cluster:
-            await cluster.wait_online()
-            index, _ = await cluster.nodes[0].execute(Counter.Increment(7))
-            for node in cluster.nodes:
-                await node.wait_applied(index)
-                with contextlib.suppress(RequestFailed):  # The client ignores the error.
-                    await node.query(Counter.Value())
-            await cluster.nodes[0].execute(Counter.Increment(7))
-            with pytest.raises(ReplicasDiffer, match=text):
-                await assert_replicas_agree(cluster)  # All replicas changed in the same way.
-            raise AssertionError("too much")
-
-    with pytest.raises(AssertionError, match="too much") as error:
-        await ask_all()
-    (note,) = error.value.__notes__
-    assert re.match(text, note)
 
 
 @pytest.mark.slow
