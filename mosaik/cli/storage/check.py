@@ -44,7 +44,7 @@ _QUICK: Final = (
     "--only",
     multiple=True,
     metavar="ID",
-    help="Run only this rule (LOG-01) or family of rules (LOG); repeatable.",
+    help="Run only this rule (LOG-02) or family of rules (LOG); repeatable.",
 )
 @click.option(
     "--server",

@@ -32,12 +32,12 @@ def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[s
 
 
 def test_check_prints_report_card_as_json(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["storage", "check", "memory", "--only", "LOG-01", "--json"]) == 7
+    assert main(["storage", "check", "memory", "--only", "LOG-02", "--json"]) == 7
     card = json.loads(capsys.readouterr().out)
     assert (card["passed"], card["unverified"]) == (False, ["functional"])
     assert card["verdicts"]["power-safe"] == "not verified"
     tried = [each for each in card["results"] if each["outcome"] != "not verified"]
-    assert [(each["rule"], each["outcome"]) for each in tried] == [("LOG-01", "passed")]
+    assert [(each["rule"], each["outcome"]) for each in tried] == [("LOG-02", "passed")]
 
 
 def test_check_exits_with_status_one_on_failed_rule(
@@ -72,7 +72,7 @@ def test_url_template_refuses_specific_store(url: str) -> None:
 
 def test_check_never_prints_password(capsys: pytest.CaptureFixture[str]) -> None:
     url = "memory://me:se{cr@et@{name}.example"
-    assert main(["storage", "check", url, "--only", "LOG-01"]) == 7
+    assert main(["storage", "check", url, "--only", "LOG-02"]) == 7
     assert "memory://me:***@{name}.example" in (out := capsys.readouterr().out)
     assert "et@" not in out
     with pytest.raises(ConfigError) as caught:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from mosaik.testing.storage import BackendUnderTest, Guarantee, Rule, StorageConformance
+from mosaik.testing.storage.report_card import claims_of
+from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
 
 class BuiltIn(StorageConformance):
@@ -22,6 +24,12 @@ class BuiltIn(StorageConformance):
             if "not verified" in str(skip) and not _lacks_strace_or_files(str(skip)):
                 pytest.fail(str(skip))
             raise
+
+    @pytest.mark.parametrize("check", FRAMEWORK_RULES, ids=lambda rule: rule.id)
+    def test_framework_rule(self, check: Rule) -> None:
+        claims = claims_of(self.backend.describe())
+        if check.guarantee is Guarantee.FUNCTIONAL or check.guarantee in claims:
+            self.test_rule(check)
 
 
 def _lacks_strace_or_files(reason: str) -> bool:

@@ -26,6 +26,7 @@ from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness import strace
 from mosaik.testing.storage.harness.strace import require_strace
 from mosaik.testing.storage.worker.client import _servers, start_worker
+from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
 MUTANTS = Path(__file__).parent / "mutants"
 CORRECT = "journal"
@@ -203,7 +204,7 @@ def backend(scheme: str) -> BackendUnderTest:
 
 
 def run_by_id(scheme: str, id_: str, seed: int = 0) -> RuleResult:
-    each = next(rule for rule in rules() if rule.id == id_)
+    each = next(rule for rule in (*rules(), *FRAMEWORK_RULES) if rule.id == id_)
     return run_rule(each, backend(scheme), seed=seed)
 
 

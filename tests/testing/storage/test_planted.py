@@ -15,6 +15,7 @@ from mosaik.testing.storage import (
 )
 from tests.storage.stores import require
 from tests.testing.storage import test_unsafe_stores
+from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 from tests.testing.storage.planted import BUGS, StorageBug
 from tests.testing.storage.test_mutants import ALSO_CAUGHT_BY, CAUGHT_BY, KILLED_SERVER
 
@@ -25,7 +26,7 @@ ROCKSDB = BackendUnderTest("rocksdb://{dir}/store")
 #: Functional rules that need files or a memory map, and those whose bugs are in the RocksDB engine.
 NEED_LMDB = {"ERR-08", "SPACE-01", "SPACE-03"}
 NEED_ROCKSDB = {"SPACE-02", "SPACE-04"}
-RULES = {rule.id: rule for rule in rules()}
+RULES = {rule.id: rule for rule in (*rules(), *FRAMEWORK_RULES)}
 #: Rules that need a real server, and are tested with the SQL backends.
 SERVERS = {"CORR-04"}
 

@@ -6,9 +6,8 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from mosaik.errors import InvalidBatch
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import LogId, WriteBatch
+from mosaik.primitives.hard_state import LogId
 from mosaik.storage import GroupLog
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.workload import LogView, read_view
@@ -74,12 +73,3 @@ def assert_raises(kind: type[E], what: str) -> Generator[list[E]]:
             f"{what} should raise {kind.__name__}, but raised {type(error).__name__}: {error}"
         ) from error
     raise RuleViolation(f"{what} should raise {kind.__name__}, but succeeded")
-
-
-def assert_rejected(log: GroupLog[Any], batch: WriteBatch[Any], what: str) -> None:
-    """Assert that writing a batch raises `InvalidBatch` and leaves the log unchanged."""
-    before = (read_view(log), log.hard_state)
-    with assert_raises(InvalidBatch, f"a batch with {what}"):
-        log.write(batch)
-    if (read_view(log), log.hard_state) != before:
-        raise RuleViolation(f"a batch with {what} was rejected, but changed the log")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from mosaik.errors import InvalidBatch
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
-from mosaik.storage import Capability, GroupLog
+from mosaik.storage import Capability
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
@@ -78,34 +78,6 @@ def atomic_commit(context: RuleContext) -> None:
         )
     if [read_view(log) for log in logs] != before:
         raise RuleViolation("a commit was rejected because of one batch, but changed a log")
-
-
-@rule("BATCH-03")
-def invalid_commit(context: RuleContext) -> None:
-    """A commit raises `InvalidBatch` if it has two batches for one log, or a batch for another
-    store's log.
-    """
-    store = context.open()
-    log, run = store.log(make_identity()), make_entries(2)
-    with assert_raises(InvalidBatch, "a commit of two batches for one log"):
-        store.commit([(log, WriteBatch(entries=run[:1])), (log, WriteBatch(entries=run[1:]))])
-    other_store = context.open(context.make_directory("elsewhere"))
-    other: GroupLog[Any] = other_store.log(make_identity("other"))
-    with assert_raises(InvalidBatch, "a commit to another store's log"):
-        store.commit([(log, WriteBatch(entries=run)), (other, WriteBatch(entries=run))])
-    assert_entries(log, [], "after rejected commits")
-    assert_entries(other, [], "the other store's log, after a rejected commit")
-
-
-@rule("BATCH-04")
-def empty_commit(context: RuleContext) -> None:
-    """An empty batch and an empty commit succeed and change nothing."""
-    log, expected = context.open_log(), make_entries(3)
-    log.append(expected)
-    log.append([])
-    log.write(WriteBatch())
-    log.store.commit([])
-    assert_entries(log, expected, "after empty batches")
 
 
 @rule("BATCH-05")

@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import shutil
 from typing import Final
-from unittest.mock import patch
-
-import msgspec
 
 from mosaik.errors import (
     CorruptEntry,
     StorageError,
     StorageMismatch,
 )
-from mosaik.storage.store.format import metadata
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
-from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal, assert_raises
+from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises
 from mosaik.testing.storage.workload import read_view
 
 #: A peer id other than the kit's.
@@ -55,68 +51,6 @@ def one_owner(context: RuleContext) -> None:
     context.close()
     with assert_raises(StorageMismatch, "opening another node's store"):
         context.open(peer=_OTHER_PEER).log(make_identity(peer=_OTHER_PEER))
-
-
-@rule("IDENT-03")
-def own_logs(context: RuleContext) -> None:
-    """Opening a log for a node other than the one that opened the store raises `StorageMismatch`."""
-    store = context.open()
-    with assert_raises(StorageMismatch, "opening a log for another node"):
-        store.log(make_identity(peer=_OTHER_PEER))
-    if store.logs():
-        raise RuleViolation(f"opening a log failed, but created it: {store.logs()}")
-
-
-@rule("IDENT-04")
-def same_parameters(context: RuleContext) -> None:
-    """Opening the log of a group key and machine with different group id components raises
-    `StorageMismatch`, which names the component that differs.
-    """
-    store = context.open()
-    created = make_identity("a", machine="counter", pace="0.5")
-    store.log(created).append(make_entries(3))
-    changed = msgspec.structs.replace(
-        created, group=b"n" * 32, components={"machine": "counter", "pace": "0.25"}
-    )
-    with assert_raises(StorageMismatch, "opening a key's log with different components") as raised:
-        store.log(changed)
-    error = raised[0]
-    if error.part != "pace" or "0.5" not in str(error) or "0.25" not in str(error):
-        raise RuleViolation(
-            f"the component pace changed from 0.5 to 0.25, but the error says: {error}"
-        )
-    assert_equal(store.logs(), [created], "opening a log failed, but logs() now returns")
-
-
-@rule("IDENT-05")
-def same_key(context: RuleContext) -> None:
-    """Opening the log of a group with a different group key raises `StorageMismatch`."""
-    store = context.open()
-    created = make_identity("a")
-    store.log(created).append(make_entries(3))
-    with assert_raises(StorageMismatch, "opening a group's log with a different key"):
-        store.log(msgspec.structs.replace(created, key=b"x" * 32))
-
-
-@rule("IDENT-06", Guarantee.KILL_SAFE)
-def swapped_files(context: RuleContext) -> None:
-    """If a store's files are replaced with those of another node's store, opening it raises
-    `StorageMismatch`.
-    """
-    context.make_filled_log(10)
-    context.close()
-    context.require_files(context.directory)
-    foreign = context.make_directory("foreign")
-    store = context.open(foreign, peer=_OTHER_PEER)
-    store.log(make_identity(peer=_OTHER_PEER)).append(make_entries(10, tag="foreign"))
-    context.close()
-    shutil.rmtree(context.directory)
-    foreign.rename(context.directory)
-    foreign.mkdir()
-    with assert_raises(
-        StorageMismatch, "opening a store that was replaced with another node's files"
-    ):
-        context.open_log()
 
 
 @rule("IDENT-07", Guarantee.CORRUPTION_DETECTING)
@@ -157,21 +91,4 @@ def stale_copy(context: RuleContext) -> None:
     if read_view(log).entries != tuple(expected):
         raise RuleViolation(
             f"40 entries were acknowledged, but a stale copy was served: {read_view(log)}"
-        )
-
-
-@rule("IDENT-08", Guarantee.KILL_SAFE)
-def newer_format(context: RuleContext) -> None:
-    """Opening a store of a newer format raises `StorageMismatch` and does not modify it."""
-    with patch.object(metadata, "FORMAT", metadata.FORMAT + 1):
-        store = context.open()
-        store.log(make_identity()).append(make_entries(3))
-        context.close()
-    with assert_raises(StorageMismatch, "opening a store of a newer format"):
-        context.open_log()
-    with patch.object(metadata, "FORMAT", metadata.FORMAT + 1):
-        assert_entries(
-            context.open_log(),
-            make_entries(3),
-            "after an older version refused to open the store",
         )

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry, EntryKind, seal
+from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage.engine import SEGMENT_SIZE
-from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import (
     assert_entries,
     assert_equal,
-    assert_rejected,
 )
 from mosaik.testing.storage.workload import read_view
 
@@ -23,25 +22,6 @@ _LARGE_INDEX: Final = 1 << 40
 _ALL: Final = 1 << 62
 #: The largest payload of an entry, in bytes.
 _MAX_PAYLOAD: Final = MAX_ENTRY_SIZE - HEADER_SIZE
-
-
-@rule("LOG-01")
-def empty(context: RuleContext) -> None:
-    """A new log has no entries and no snapshot, its last index is 0, and it has its own random
-    store id.
-    """
-    store = context.open()
-    log = store.log(make_identity())
-    assert_entries(log, [], "in a new log")
-    assert_equal(
-        (tuple(log.last()), log.snapshot, log.suspect), ((0, 0), None, None), "a new log has"
-    )
-    if len(log.hard_state.store) != 16 or not any(log.hard_state.store):
-        raise RuleViolation(
-            f"a new log has the store id {log.hard_state.store!r}, expected 16 random bytes"
-        )
-    if store.log(make_identity("other")).hard_state.store == log.hard_state.store:
-        raise RuleViolation("two new logs have the same store id")
 
 
 @rule("LOG-02")
@@ -132,28 +112,6 @@ def sizes(context: RuleContext) -> None:
     assert_entries(log, mixed[2:3], "after removing the large entries", last_id_of(mixed[:2]))
 
 
-@rule("LOG-06")
-def terms(context: RuleContext) -> None:
-    """`term_at` and `term_starts` are correct after every append, truncation and prune."""
-    log, expected = context.open_log(), make_entries(3, term=2)
-    expected += make_entries(2, last_id_of(expected), term=5)
-    expected += make_entries(4, last_id_of(expected), term=9)
-    log.append(expected)
-    assert_entries(log, expected, "after appending three terms")
-    log.truncate(8)
-    expected = expected[:7]
-    expected += make_entries(2, last_id_of(expected), term=11)
-    log.append(expected[7:])
-    assert_entries(log, expected, "after truncating within a term and starting another")
-    log.truncate(6)
-    expected = expected[:5]
-    assert_entries(log, expected, "after truncating whole terms")
-    expected += make_entries(4, last_id_of(expected), term=12)
-    log.append(expected[5:])
-    log.prune_prefix(4)
-    assert_entries(log, expected[4:], "after pruning", last_id_of(expected[:4]))
-
-
 @rule("LOG-07")
 def truncate(context: RuleContext) -> None:
     """`truncate` removes exactly the entries at and after its index, and new entries can replace
@@ -231,59 +189,6 @@ def reset(context: RuleContext) -> None:
         run = make_entries(4, last_pruned, term=max(1, last_pruned.term))
         log.append(run)
         assert_entries(log, run, f"after reset_to({last_pruned.index}) and an append", last_pruned)
-
-
-@rule("LOG-11")
-def continuity(context: RuleContext) -> None:
-    """A batch raises `InvalidBatch` and changes nothing if it has a gap, a duplicate index, a lower
-    term or timestamp, a wrong predecessor checksum, or a negative index.
-    """
-    log = context.open_log()
-    log.append(make_entries(4, term=3))
-    tail = log.last_id
-    valid = make_entries(3, tail, term=3)
-    wrong_checksum = LogId(tail.term, tail.index, tail.checksum ^ 1)
-    earlier: Entry[Any] = seal(EntryKind.COMMAND, tail.index + 1, 3, 0, b"", tail.checksum)
-    for what, run in {
-        "a gap": valid[1:],
-        "a gap between its entries": [valid[0], valid[2]],
-        "a duplicate entry": [valid[0], valid[0]],
-        "an entry that is already in the log": make_entries(4, term=3)[3:],
-        "an earlier term": make_entries(1, tail, term=2),
-        "a term that decreases between its entries": [
-            *valid,
-            *make_entries(1, last_id_of(valid), term=2),
-        ],
-        "a wrong predecessor checksum": make_entries(1, wrong_checksum, term=3),
-        "an earlier timestamp": [earlier],
-        "an index inside the log": make_entries(1, tail._replace(index=1), term=3),
-    }.items():
-        assert_rejected(log, WriteBatch(entries=run), what)
-    for what, batch in {
-        "a negative truncation index": WriteBatch[Any](truncate_from=-1),
-        "a negative prune index": WriteBatch[Any](prune_to=-1),
-        "a negative reset index": WriteBatch[Any](reset_to=LogId(0, -1, 0)),
-        "a valid hard state and an invalid entry": WriteBatch[Any](
-            hard_state=make_hard_state(log, term=9), entries=valid[1:]
-        ),
-    }.items():
-        assert_rejected(log, batch, what)
-    log.append(valid)  # The rejected batches must not have left anything that blocks this one.
-    assert_entries(log, [*make_entries(4, term=3), *valid], "after rejected batches")
-
-
-@rule("LOG-12")
-def snapshot(context: RuleContext) -> None:
-    """`snapshot` returns the snapshot reference from the most recent batch that had one."""
-    log, expected = context.open_log(), make_entries(9)
-    log.append(expected)
-    for at in (3, 7):
-        ref = SnapshotRef(last_id_of(expected[:at]), f"snapshot-{at}", 10, bytes([at]) * 32)
-        log.write(WriteBatch(snapshot=ref, prune_to=at - 1))
-        assert_equal(log.snapshot, ref, "read back")
-    assert_entries(
-        log, expected[6:], "after recording a snapshot and pruning", last_id_of(expected[:6])
-    )
 
 
 @rule("LOG-13", Guarantee.KILL_SAFE)

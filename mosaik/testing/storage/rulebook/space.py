@@ -1,4 +1,4 @@
-"""SPACE rules and ERR-08: pruning keeps a store small and fast, and is the way out of a full store."""
+"""SPACE rules: pruning keeps a store small and fast, and is the way out of a full store."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
+from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
-from mosaik.storage import GroupLog, Store
+from mosaik.storage import GroupLog
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
@@ -105,45 +105,6 @@ def _check_way_out(log: GroupLog[Any], what: str) -> None:
             _append(log, 8)
         except StorageFull as error:
             raise RuleViolation(f"the {what} is still full after a prune: {error}") from error
-
-
-def _open_with_small_map(context: RuleContext, size: str) -> Store:
-    try:
-        return context.backend.open(context.directory, query=f"map_size={size}&max_map_size={size}")
-    except ConfigError as error:
-        raise NotApplicable(f"the store has no map_size option: {error}") from error
-
-
-@rule("ERR-08")
-def map_full(context: RuleContext) -> None:
-    """A store with a `map_size` option raises `StorageFull` when its map is full, keeps its data,
-    and accepts writes again once the map may grow.
-    """
-    with closing(_open_with_small_map(context, "1MiB")) as store:
-        log = store.log(make_identity())
-        try:
-            for _ in range(64):
-                log.append(make_entries(1, log.last_id, size=50_000))
-        except StorageFull:
-            pass
-        else:
-            raise RuleViolation("64 entries of 50,000 bytes were accepted into a map of 1 MiB")
-        acknowledged = log.get_range(1, log.last_id.index)
-    log = context.open_log()
-    if not acknowledged or log.get_range(1, log.last_id.index) != acknowledged:
-        raise RuleViolation(
-            f"{len(acknowledged)} entries were acknowledged, but the reopened log ends at {log.last()}"
-        )
-    log.append(make_entries(1, log.last_id, size=50_000))
-
-
-@rule("SPACE-03")
-def full_map_can_be_pruned(context: RuleContext) -> None:
-    """A store with a `map_size` option whose map is full accepts a batch that records a snapshot
-    and prunes, and then accepts entries again.
-    """
-    with closing(_open_with_small_map(context, "2MiB")) as store:
-        _check_way_out(store.log(make_identity()), "map")
 
 
 @contextmanager

@@ -24,6 +24,7 @@ from mosaik.storage import Capability, StorageURL, open_existing, open_storage
 from mosaik.testing.storage import Rule, RuleOutcome, rules, run_rule
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import OTHER, entries, identity
+from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
 pytest.importorskip("sqlalchemy")
 pytest.importorskip("psycopg")
@@ -43,7 +44,7 @@ from tests.storage.backends.sql.test_schema import add_revision
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", rules(), ids=[each.id for each in rules()])
+@pytest.mark.parametrize("rule", [*rules(), *FRAMEWORK_RULES], ids=lambda rule: rule.id)
 def test_server_backend_passes_rule(rule: Rule, subject: ServerUnderTest) -> None:
     result = run_rule(rule, subject)
     if result.outcome in {RuleOutcome.NOT_VERIFIED, RuleOutcome.NOT_APPLICABLE}:

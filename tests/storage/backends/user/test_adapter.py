@@ -40,6 +40,7 @@ from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, r
 from tests.storage.backends.example_plugin import ROOT
 from tests.storage.backends.user.stores import DictStore, NeverSyncs
 from tests.storage.support import OTHER, PEER, entries, identity
+from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
 
 def opened(store: Any, data_dir: Path | None = None) -> closing[Store]:
@@ -527,7 +528,7 @@ QUICK = {"BATCH-01", "GROUP-01", "GROUP-03", "GROUP-04", "LOG-07", "LOG-09", "LO
     "rule",
     [
         pytest.param(each, id=each.id, marks=() if each.id in QUICK else pytest.mark.slow)
-        for each in rules()
+        for each in (*rules(), *FRAMEWORK_RULES)
     ],
 )
 def test_documented_store_passes_rule(rule: Rule) -> None:
