@@ -176,7 +176,7 @@ def run_rule(
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001  # some drivers' errors are not an Exception
-        # Hypothesis lists the failing steps in the notes.
+        # The MODEL rules list the failing steps in the notes.
         notes: list[str] = getattr(error, "__notes__", [])
         outcome, detail = (
             RuleOutcome.FAILED,

@@ -8,23 +8,21 @@ The standard workload repeats a cycle of twelve steps that covers every kind of 
 one or both logs, votes, truncations with and without replacement entries, pruning, and entries that
 span several pages. The *long* workload appends for `GROWTH_STEPS` steps. Its next three steps are a
 lone vote, a truncation and a reset, none of which makes a log longer. The *heavy* workload crosses
-the sizes at which engines change how they write; `_HEAVY_STEPS` names them.
+the sizes at which engines change how they write; `_HEAVY_STEPS` names them. The *random* workload
+combines the parts of a batch at random.
 """
 
 from __future__ import annotations
 
-import pickle
 import random
-from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from functools import partial
-from hashlib import blake2s
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from mosaik.errors import StorageError
-from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry, join_sealed, unseal
+from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import Replica
 from mosaik.storage import GroupLog, Store
@@ -103,24 +101,10 @@ class BatchSpec(NamedTuple):
             entries = tuple(entry for entry in entries if entry.index > self.prune_to)
         return LogView(term, vote, last_pruned, entries)
 
-
-def encode_spec(spec: BatchSpec) -> str:
-    """Encode a batch spec as text, for a worker process."""
-    sealed = [entry.sealed for entry in spec.entries]
-    return b64encode(pickle.dumps((spec._replace(entries=()), sealed))).decode()
-
-
-def decode_spec(text: str) -> BatchSpec:
-    """Decode the output of `encode_spec`."""
-    spec: BatchSpec
-    spec, sealed = pickle.loads(b64decode(text))  # noqa: S301  # The kit's own process wrote it.
-    return spec._replace(entries=tuple(map(unseal, sealed)))
-
-
-def fingerprint(view: LogView) -> str:
-    """Return the index range of a log followed by a digest of its contents."""
-    content = join_sealed(view.entries) + repr(view[:3]).encode()
-    return f"{view.last_pruned.index}-{view.last_id.index}:{blake2s(content, digest_size=8).hexdigest()}"
+    def __str__(self) -> str:
+        indexes = f"{self.entries[0].index}..{self.entries[-1].index}" if self.entries else None
+        parts = {**self._asdict(), "vote": bool(self.vote) or None, "entries": indexes}
+        return " ".join(f"{name}={value}" for name, value in parts.items() if value is not None)
 
 
 #: One commit: a batch spec for each log that it writes, by position in `LOG_NAMES`.
@@ -130,7 +114,7 @@ Step = Mapping[int, BatchSpec]
 class Workload:
     """The steps and states for one seed, computed on demand.
 
-    A seed that starts with `long`, `heavy` or `power` selects that workload.
+    A seed that starts with `long`, `heavy`, `power` or `random` selects that workload.
     """
 
     def __init__(self, seed: int | str) -> None:
@@ -160,6 +144,11 @@ class Workload:
             self._steps.append(step)
             self._states.append(tuple(after))
         return self._states[number]
+
+    def describe(self, number: int) -> str:
+        """Return the batches of step `number` as text."""
+        batches = (f"{LOG_NAMES[at]}: {spec}" for at, spec in self.step(number).items())
+        return f"step {number}, {'; '.join(batches)}"
 
     def commit(self, store: Store, logs: list[GroupLog[Any]], number: int) -> None:
         """Commit step `number`. The logs must be in the state of the previous step."""
@@ -214,6 +203,26 @@ class Workload:
         first = view.last_pruned.index + 1
         return BatchSpec(prune_to=max(first, view.last_id.index - _ENTRIES_AFTER_PRUNE))
 
+    def random_batch(self, view: LogView) -> BatchSpec:
+        """Combine a vote, a reset or truncation, entries and a prune, each with some probability."""
+        rng = self._rng
+
+        def any_index(of: LogView) -> int:
+            return rng.randint(of.last_pruned.index, of.last_id.index)
+
+        spec = self.vote(view) if rng.random() < 0.25 else BatchSpec()
+        if rng.random() < 0.1:
+            index = rng.choice([0, rng.randrange(100), rng.randrange(1 << 40)])
+            spec = spec._replace(reset_to=LogId(view.last_id.term, index, index & 0xFFFF))
+        elif rng.random() < 0.3:
+            spec = spec._replace(truncate_from=any_index(view) + 1)
+        if rng.random() < 0.6:
+            size = rng.choice([0, 30, 2_000, 7_000, 30_000])
+            spec = spec._replace(entries=self._make_entries(spec.apply_to(view), size=size))
+        if rng.random() < 0.2:
+            spec = spec._replace(prune_to=any_index(spec.apply_to(view)))
+        return spec
+
 
 _StepTable = tuple[Mapping[int, Callable[[Workload, LogView], BatchSpec]], ...]
 _A, _B = range(len(LOG_NAMES))
@@ -264,7 +273,14 @@ _HEAVY_STEPS: Final[_StepTable] = (
 HEAVY_STEPS: Final = len(_HEAVY_STEPS)
 #: One cycle, then an entry that engines store apart from the small ones, then a vote.
 _POWER_STEPS: Final[_StepTable] = (*_STEP_CYCLE, _HEAVY_STEPS[0], {_A: Workload.vote})
+_RANDOM_STEPS: Final[_StepTable] = (
+    {_A: Workload.random_batch},
+    {_A: Workload.random_batch, _B: Workload.random_batch},
+    {_B: Workload.random_batch},
+)
+
 _WORKLOADS: Final = {
+    "random": _RANDOM_STEPS,
     "long": _LONG_STEPS,
     "heavy": _HEAVY_STEPS,
     "power": _POWER_STEPS,

@@ -9,8 +9,6 @@ from importlib import invalidate_caches
 from pathlib import Path
 
 import pytest
-from hypothesis import Phase, stateful
-from hypothesis import settings as Settings
 
 from mosaik.testing.storage import (
     BackendUnderTest,
@@ -139,8 +137,8 @@ ALSO_CAUGHT_BY = (
     ("half-commits", "KILL-01", "observed a state that matches no step: a:"),
     ("cuts-last", "MODEL-01", "it is missing"),
     ("cuts-last", "LOG-07", "it is missing"),
-    ("shares-rows", "MODEL-02", "the log's record knows no such term there"),
-    ("forgets-vote", "MODEL-02", "but the store shows"),
+    ("shares-rows", "MODEL-02", "is corrupt: it is missing"),
+    ("forgets-vote", "MODEL-02", "observed the state of step"),
     ("mixes-groups", "GROUP-04", "it is not the entry that was acknowledged"),
     ("swallows-writes", "ERR-05", "at the file size limit, after ack"),
     ("careless", "ERR-07", "untyped PermissionError"),
@@ -154,17 +152,6 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> None:
     invalidate_caches()
     path = os.environ.get("PYTHONPATH")
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(MUTANTS), *([path] if path else [])]))
-
-
-@pytest.fixture(autouse=True)
-def no_shrinking(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Disable shrinking. Any failing sequence will do, and shrinking takes a hundred times as long."""
-    run = stateful.run_state_machine_as_test
-
-    def first(machine: type[stateful.RuleBasedStateMachine], *, settings: Settings) -> None:
-        run(machine, settings=Settings(settings, phases=[Phase.generate]))
-
-    monkeypatch.setattr(stateful, "run_state_machine_as_test", first)
 
 
 class FakeServer(BackendUnderTest):
@@ -245,10 +232,8 @@ def test_mutant_that_cannot_be_opened_does_not_count_as_caught() -> None:
 @pytest.mark.parametrize(("mutant", "id_", "message"), ALSO_CAUGHT_BY)
 def test_mutant_also_fails_further_rules(mutant: str, id_: str, message: str) -> None:
     skip_without_strace(id_)
-    # The examples for a seed differ between Hypothesis versions, so one seed may miss the bug.
-    seeds = range(5 if id_.startswith("MODEL") else 1)
-    results = (run_by_id(f"{CORRECT}-{mutant}", id_, seed) for seed in seeds)
-    assert any(is_caught(result, message) for result in results)
+    result = run_by_id(f"{CORRECT}-{mutant}", id_)
+    assert is_caught(result, message), result.detail
 
 
 @pytest.mark.slow_variants

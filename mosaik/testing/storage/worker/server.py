@@ -36,10 +36,7 @@ from mosaik.testing.storage.worker.launcher import Launcher, Place, allow_tracin
 from mosaik.testing.storage.workload import (
     LOG_NAMES,
     Workload,
-    decode_spec,
-    fingerprint,
     observe,
-    read_view,
 )
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -135,17 +132,6 @@ class WorkerLoop:
         log = self._opened.log(make_identity("fill"))
         log.append(make_entries(1, log.last_id, size=size))
         self._reply("filled")
-
-    def do_write(self, *specs: tuple[int, str]) -> None:
-        """Commit encoded batch specs, each paired with the position of its log. Reply `written`."""
-        self._opened.commit(
-            [(self._logs[at], decode_spec(text).batch(self._logs[at])) for at, text in specs]
-        )
-        self._reply("written")
-
-    def do_show(self) -> None:
-        """Reply `shows` followed by the `fingerprint` of each log."""
-        self._reply("shows " + " ".join(fingerprint(read_view(log)) for log in self._logs))
 
     def do_read(self, seed: int | str, limit: int, *place: Any) -> None:
         """Open the store if necessary and read it. Reply `read` followed by an `Observation` as JSON."""
