@@ -7,7 +7,8 @@ the order in which they were made, in one frame per turn of the event loop, with
 limits. Commands and reads have separate queues, because commands also wait for a leader.
 When a member fails or does not serve a call, the call returns to its place in the queue.
 
-A call has no timer or task of its own, and whatever can be done once per frame is done so.
+A call has only its payload and its future. All other work is done per `Batch`. A call joins the latest
+batch of its kind if that has the same options, and has only just begun.
 
 **Exactly once.** A command keeps its session and sequence number in all attempts, so replicas apply
 it at most once. It is *in doubt* once an attempt has ended without a definite answer. At its timeout,
@@ -29,19 +30,19 @@ index catches up before it runs a query.
 from __future__ import annotations
 
 import asyncio
-from bisect import insort
+import sys
+from bisect import bisect_left, insort
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from itertools import chain, count, islice
-from operator import attrgetter
+from itertools import accumulate, count
 from typing import Any, Final
 
 import msgspec
 
-from mosaik.client.calls import Call, ClientSession, Deadlines
+from mosaik.client.calls import Batch, ClientSession, Deadlines
 from mosaik.client.connection import Connection
 from mosaik.errors import (
     CodecError,
@@ -52,10 +53,9 @@ from mosaik.errors import (
     OutcomeUnknown,
     ProtocolViolation,
     QueryOffline,
-    Rejected,
     ResultUnavailable,
 )
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec, results_codec
 from mosaik.groups.clients.wire import (
     BATCH_BYTES,
     MAX_BATCH,
@@ -72,12 +72,17 @@ from mosaik.groups.clients.wire import (
     requests_codec,
 )
 from mosaik.groups.results import Pending, QueryResultAt, Watch, result_unavailable
-from mosaik.machines.events import INTERNAL
-from mosaik.primitives.position import Applied, Index, applied_from
+from mosaik.machines.events import INTERNAL, EventPage
+from mosaik.primitives.position import Index, applied_from
+from mosaik.primitives.session_header import SESSION_OVERHEAD
 
 #: Limits on a client's unfinished calls. Further calls are refused.
 MAX_CALLS: Final = 256 * 1024
 MAX_CALL_BYTES: Final = 256 * 1024 * 1024
+#: The most calls in a batch. Each new batch takes this many ids.
+_BATCH_CALLS: Final = 128
+#: Seconds for which a batch takes further calls. They share its deadline; this is a timer's resolution.
+_BATCH_TIME: Final = 0.001
 #: Seconds for which nothing is sent after a member did not serve a call.
 _RETRY_DELAY: Final = 0.02
 #: Seconds that closing waits for unfinished commands, and then for the session to close.
@@ -89,8 +94,6 @@ _EVENTS: Final = Kind.EVENTS
 _URGENT: Final = Kind.URGENT
 _RESULT: Final = Outcome.RESULT
 _RESULTS: Final = Outcome.RESULTS
-
-_payload: Final = attrgetter("payload")
 
 
 class Dispatcher:
@@ -107,19 +110,22 @@ class Dispatcher:
         self.dial_error: MosaikError | None = None
         self._outcomes = outcomes
         self._loop = asyncio.get_running_loop()
-        self._ids = count(1)
-        self._calls: dict[int, Call] = {}
-        self._call_bytes = 0
-        self._deadlines = Deadlines(self._calls, self._expire)
-        #: The ids of queued calls in ascending order. Some of these calls may have finished.
-        self._commands: deque[int] = deque()
-        self._reads: deque[int] = deque()
-        self._urgent: deque[int] = deque()
+        self._ids = count(0, _BATCH_CALLS)
+        #: The unfinished batches, the number of their calls and the total size of their payloads.
+        self._batches: dict[int, Batch] = {}
+        self._calls = self._call_bytes = 0
+        #: The latest batch of each kind, while calls may join it.
+        self._open: dict[Kind, Batch] = {}
+        self._deadlines = Deadlines(self._batches, self._expire)
+        #: The ids of queued batches in ascending order. Some of these batches may have finished.
+        self._commands: Final = deque[int]()
+        self._reads: Final = deque[int]()
+        self._urgent: Final = deque[int]()
         #: The queues take turns to be the first in a frame, so that neither starves the other.
-        self._sources = [self._take_commands, self._take_reads]
-        #: The requests that the member has not answered, and the total size of their payloads.
-        self._sent: dict[int, Request] = {}
-        self._sent_bytes = 0
+        self._queues = [self._commands, self._reads]
+        #: The batches that the member has not answered, even if they have finished, and their totals.
+        self._sent: dict[int, Batch] = {}
+        self._sent_calls = self._sent_bytes = 0
         #: The ids of the sent requests for events, of watches and of waiters for a lock.
         self._polls: set[int] = set()
         self._lock_waits: set[int] = set()
@@ -151,37 +157,52 @@ class Dispatcher:
         key: bytes = b"",
         with_index: bool = False,
     ) -> Pending[Any]:
-        """Queue a call, and return the future for its outcome. See `Call` for the arguments.
+        """Queue a call, and return the future for its outcome. See `Batch` for the arguments.
 
         Raises:
             Offline, QueryOffline: Too many calls are unfinished.
         """
-        id_, now = next(self._ids), self._loop.time()
-        pending: Pending[Any] = Pending(loop=self._loop)
-        call = Call(id_, kind, value, payload, version, pending, now, timeout, key, with_index)
-        is_full = len(self._calls) >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES
-        if is_full and kind is not _URGENT:
-            raise self._failure(
-                call,
-                f"{len(self._calls)} calls of {self._call_bytes} bytes are already waiting in this "
-                "client. Await earlier calls before making more",
+        if (self._calls >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES) and kind is not _URGENT:
+            reason = (
+                f"{self._calls} calls of {self._call_bytes} bytes are already waiting in this "
+                "client. Await earlier calls before making more"
             )
-        self._calls[id_] = call
+            raise _failure(kind, value, reason, is_in_doubt=False)
+        pending: Pending[Any] = Pending(loop=self._loop)
+        self._calls += 1
         self._call_bytes += len(payload)
-        (self._commands if kind is _COMMAND else self._queue_of(kind)).append(id_)
+        batch, now = self._open.get(kind), self._loop.time()
+        if (
+            batch is not None
+            and batch.timeout == timeout
+            and batch.version == version
+            and batch.with_index is with_index
+            and not (key or batch.key)
+            and len(batch.values) < _BATCH_CALLS
+            and now - batch.started < _BATCH_TIME
+        ):
+            batch.values.append(value)
+            batch.payloads.append(payload)
+            batch.futures.append(pending)
+            return pending
+        id_ = next(self._ids)
+        batch = Batch(
+            id_, kind, [value], [payload], [pending], version, now, timeout, key, with_index
+        )
+        self._batches[id_] = batch
+        self._deadlines.add(batch)
+        self._enqueue(batch)
         if kind is _EVENTS:
-            pending.add_done_callback(partial(self._cancel_poll, call))
-        if now + timeout < self._deadlines.due:
-            self._deadlines.wake_at(now + timeout)
-        if self._flusher is None:
-            self._flush_soon()
+            pending.add_done_callback(partial(self._cancel_poll, batch))
+        elif kind is not _URGENT:  # The member answers those one by one.
+            self._open[kind] = batch
         if self._waiters:
             self._notify()
         return pending
 
     def require_room(self, commands: Sequence[Any], payloads: Sequence[bytes]) -> None:
         """Raise `Offline` unless `submit` would accept all these commands."""
-        count, size = len(self._calls) + len(commands), sum(map(len, payloads))
+        count, size = self._calls + len(commands), sum(map(len, payloads))
         if count > MAX_CALLS or self._call_bytes + size >= MAX_CALL_BYTES:
             raise Offline(
                 f"not applied: with this batch, more than {MAX_CALLS} calls or {MAX_CALL_BYTES} bytes "
@@ -193,47 +214,75 @@ class Dispatcher:
         """Return True if the application is waiting for a member."""
         return bool(self._calls or self._connecting)
 
-    def _queue_of(self, kind: Kind) -> deque[int]:
-        return (
-            self._urgent if kind is _URGENT else self._commands if kind is _COMMAND else self._reads
+    def _enqueue(self, batch: Batch) -> None:
+        kind = batch.kind
+        queue = (
+            self._commands if kind is _COMMAND else self._urgent if kind is _URGENT else self._reads
         )
-
-    def _enqueue(self, call: Call) -> None:
-        insort(self._queue_of(call.kind), call.id)
+        if queue and queue[-1] > batch.id:
+            insort(queue, batch.id)
+        else:
+            queue.append(batch.id)
         self._flush_soon()
 
-    def _finish(self, call: Call, outcome: object) -> None:
-        if self._calls.pop(call.id, None) is None:
-            return
-        self._call_bytes -= len(call.payload)
-        pending = call.pending
-        if pending.done():
-            return
-        if isinstance(outcome, BaseException):
-            pending.set_exception(outcome)
-        else:
-            pending.set_result(outcome)
+    def _split(self, batch: Batch, count: int) -> Batch:
+        """Keep the first ``count`` calls of a batch, and return a batch of the others in the same state."""
+        rest = batch.split(count)
+        if batch.id in self._sent:
+            self._sent[rest.id] = rest
+        if batch.id in self._batches:
+            self._batches[rest.id] = rest
+            self._deadlines.add(rest)
+        return rest
 
-    def _cancel_poll(self, call: Call, _: object) -> None:
-        self._finish(call, None)
-        if call.id in self._sent:
-            self._cancels.append(Request(call.id, Kind.CANCEL))
+    def _finish(self, batch: Batch) -> bool:
+        """Forget a batch, and return True unless it had finished already. The caller resolves it."""
+        if self._batches.pop(batch.id, None) is None:
+            return False
+        self._calls -= len(batch.payloads)
+        self._call_bytes -= sum(map(len, batch.payloads))
+        self._open.clear()
+        return True
+
+    def _fail(self, batch: Batch, error: MosaikError) -> None:
+        """Fail the only call of a batch, or each of several with a copy of the error."""
+        if self._finish(batch):
+            for pending in batch.futures:
+                if not pending.done():
+                    pending.set_exception(error if len(batch.futures) == 1 else copy(error))
+
+    def _give_up(self, batch: Batch, reason: str, cause: MosaikError | None = None) -> None:
+        """Fail the calls of a batch with errors that say whether they may have taken effect."""
+        if self._finish(batch):
+            is_in_doubt = batch.is_in_doubt or batch.id in self._sent
+            for value, pending in zip(batch.values, batch.futures, strict=True):
+                if not pending.done():
+                    error = _failure(batch.kind, value, reason, is_in_doubt=is_in_doubt)
+                    error.__cause__ = cause
+                    pending.set_exception(error)
+
+    def _cancel_poll(self, batch: Batch, _: object) -> None:
+        self._finish(batch)
+        if batch.id in self._sent:
+            self._cancels.append(Request(batch.id, Kind.CANCEL, [b""]))
             self._flush_soon()
 
-    def _expire(self, calls: list[Call]) -> None:
+    def _expire(self, batches: list[Batch]) -> None:
         delay = self._describe_delay()
         bulk_at = 0.0 if self.connection is None else self.connection.lanes.bulk_at
-        for call in calls:
-            if call.kind is _EVENTS and self._unserved_at < call.started < bulk_at:
+        for batch in batches:
+            if batch.kind is _EVENTS and self._unserved_at < batch.started < bulk_at:
                 # The page is on its way. A new request would only wait behind it.
-                self._deadlines.restart(call, bulk_at)
-                continue
-            error = self._failure(call, f"timed out after {call.timeout:g} s ({delay})")
-            error.__cause__ = self.dial_error
-            self._finish(call, error)
-        if len(self._commands) + len(self._reads) > 2 * len(self._calls) + MAX_BATCH:
-            self._commands = deque(id_ for id_ in self._commands if id_ in self._calls)
-            self._reads = deque(id_ for id_ in self._reads if id_ in self._calls)
+                batch.started = bulk_at
+                self._deadlines.add(batch)
+            else:
+                reason = f"timed out after {batch.timeout:g} s ({delay})"
+                self._give_up(batch, reason, self.dial_error)
+        for queue in self._queues:
+            if len(queue) > 2 * len(self._batches) + MAX_BATCH:
+                unfinished = [id_ for id_ in queue if id_ in self._batches]
+                queue.clear()
+                queue.extend(unfinished)
         self._flush_soon()
         self._notify()
 
@@ -245,17 +294,6 @@ class Dispatcher:
             return f"the member at {connection.address} reports that {connection.status.problem}"
         return self._reason or f"the member at {connection.address} has not answered"
 
-    def _failure(self, call: Call, reason: str) -> MosaikError:
-        """Return the error for a call that is given up now."""
-        if call.kind is not Kind.COMMAND:
-            return QueryOffline(f"query not served: {reason}. Retrying is safe", call.value)
-        if call.is_in_doubt or call.id in self._sent:
-            return OutcomeUnknown(
-                f"outcome unknown: {reason}. The command may have been applied; check before retrying",
-                [call.value],
-            )
-        return Offline(f"not applied: {reason}. Retrying is safe", [call.value])
-
     # -- sending ------------------------------------------------------------------------------------
 
     def _flush_soon(self) -> None:
@@ -264,91 +302,95 @@ class Dispatcher:
 
     def _flush(self) -> None:
         self._flusher = None
+        self._open.clear()
         connection = self.connection
         if connection is None or connection.link.closed:
             return
         if self._urgent and not connection.status.problem:
             self._send_urgent(connection)
         items, self._cancels = self._cancels[:MAX_BATCH], self._cancels[MAX_BATCH:]
-        limits, sent = connection.welcome, self._sent
-        room = min(MAX_BATCH - len(items), limits.max_requests - len(sent) + len(self._lock_waits))
-        size, max_size = self._sent_bytes, min(limits.max_bytes, self._sent_bytes + BATCH_BYTES)
-        if room > 0 and size < max_size and not self._is_draining:
-            first, second = self._sources
-            for request in islice(chain(first(connection), second(connection)), room):
-                items.append(request)
-                sent[request.id] = request
-                size += len(request.payload)
-                if size >= max_size:
-                    break
-            self._sent_bytes = size
+        limits = connection.welcome
+        max_calls = min(
+            limits.max_requests + len(self._lock_waits), self._sent_calls + MAX_BATCH - len(items)
+        )
+        max_bytes = min(limits.max_bytes, self._sent_bytes + BATCH_BYTES)
+        for queue in self._queues:
+            if queue and not self._is_draining:
+                items += self._take(queue, connection, max_calls, max_bytes)
         if items:
-            self._sources.reverse()
+            self._queues.reverse()
             frame = Requests(self.cluster.value, self._seen, items)
             connection.lanes.send(requests_codec.encode(frame))
             if self._commands or self._reads or self._cancels:
                 self._flush_soon()
 
     def _send_urgent(self, connection: Connection) -> None:
-        queue, sent, items = self._urgent, self._sent, list[Request]()
-        room = min(MAX_BATCH, connection.welcome.max_requests + MAX_URGENT - len(sent))
-        while queue and len(items) < room:
-            if (call := self._calls.get(queue.popleft())) is not None:
-                items.append(sent.setdefault(call.id, Request(call.id, _URGENT, call.payload)))
-                self._sent_bytes += len(call.payload)
-        if items:
+        max_calls = min(connection.welcome.max_requests + MAX_URGENT, self._sent_calls + MAX_BATCH)
+        if items := self._take(self._urgent, connection, max_calls, sys.maxsize):
             connection.lanes.send_urgent(requests_codec.encode(Requests(b"", 0, items)))
             self._flush_soon()
 
-    def _take_reads(self, connection: Connection) -> Iterator[Request]:
-        """Remove queued reads one by one, and yield their requests."""
-        queue, calls = self._reads, self._calls
-        max_polls = connection.welcome.max_requests // 2  # This leaves room for other calls.
-        while queue:
-            call = calls.get(queue.popleft())
-            if call is None:
+    def _take(
+        self, queue: deque[int], connection: Connection, max_calls: int, max_bytes: int
+    ) -> list[Request]:
+        """Count queued calls as sent until a total reaches its limit, and return their requests."""
+        requests: list[Request] = []
+        if queue is self._commands and not self._prepare_session(connection):
+            return requests
+        while queue and self._sent_calls < max_calls and self._sent_bytes < max_bytes:
+            if (batch := self._batches.get(queue.popleft())) is None:
                 continue
-            if call.kind is not _EVENTS:
-                yield Request(call.id, call.kind, call.payload, call.version)
-                continue
-            is_lock = call.value.key.startswith(INTERNAL) and not call.value.prefix
-            polls = self._lock_waits if is_lock else self._polls
-            if len(polls) < (MAX_LOCK_WAITS if is_lock else max_polls):
-                polls.add(call.id)
-                wait = max(0.0, call.value.wait - (self._loop.time() - call.started))
-                payload = event_request_codec.encode(msgspec.structs.replace(call.value, wait=wait))
-                yield Request(call.id, Kind.LOCK_WAIT if is_lock else _EVENTS, payload)
-            else:
-                error = ConfigError(
-                    f"a client may wait for {MAX_LOCK_WAITS} locks at once; use more clients"
-                    if is_lock
-                    else f"a client may have {max_polls} watches at once; watch a prefix instead, or "
-                    "raise [clients] max_requests on the members"
-                )
-                self._finish(call, error)
+            if len(batch.payloads) > 1:
+                allowed = batch.payloads[: max_calls - self._sent_calls]
+                fitting = _count_starting(allowed, max_bytes - self._sent_bytes)
+                if fitting < len(batch.payloads):
+                    queue.appendleft(self._split(batch, fitting).id)
+            if (request := self._request(batch, connection)) is not None:
+                requests.append(request)
+                self._sent[batch.id], batch.sent = batch, request.payloads
+                self._sent_calls += len(request.payloads)
+                self._sent_bytes += sum(map(len, request.payloads))
+        return requests
 
-    def _take_commands(self, connection: Connection) -> Iterator[Request]:
-        """Remove the queued commands that can be sent now one by one, and yield their requests."""
-        queue, calls = self._commands, self._calls
-        if (
-            not queue
-            or connection.status.problem
-            or (self._is_rewinding and self._has_sent_command())
-        ):
-            return
+    def _prepare_session(self, connection: Connection) -> bool:
+        """Bring the session up to date and return True, unless commands must wait."""
+        if connection.status.problem or (self._is_rewinding and self._has_sent_command()):
+            return False
         self._is_rewinding = False
-        session = self._session = self._session or ClientSession(connection.welcome.session_epoch)
-        session.acknowledge(calls)
-        while queue:
-            call = calls.get(queue.popleft())
-            if call is None:
-                continue
-            if call.value is _CLOSE_SESSION:
-                yield Request(call.id, _COMMAND, call.payload)
-            elif call.is_in_doubt and call.session is not session:
-                self._finish(call, self._failure(call, "the client's session has expired"))
-            else:
-                yield Request(call.id, _COMMAND, session.wrap(call), call.version)
+        self._session = self._session or ClientSession(connection.welcome.session_epoch)
+        self._session.acknowledge(self._batches)
+        return True
+
+    def _request(self, batch: Batch, connection: Connection) -> Request | None:
+        """Return the request for a batch, or fail the batch if it cannot be sent."""
+        if batch.kind is _EVENTS:
+            return self._poll_request(batch, connection)
+        if batch.kind is not _COMMAND or batch.values[0] is _CLOSE_SESSION:
+            return Request(batch.id, batch.kind, batch.payloads, batch.version)
+        assert self._session is not None
+        if batch.is_in_doubt and batch.session is not self._session:
+            self._give_up(batch, "the client's session has expired")
+            return None
+        return Request(batch.id, _COMMAND, self._session.wrap(batch), batch.version)
+
+    def _poll_request(self, batch: Batch, connection: Connection) -> Request | None:
+        (wanted,) = batch.values
+        max_polls = connection.welcome.max_requests // 2  # This leaves room for other calls.
+        is_lock = wanted.key.startswith(INTERNAL) and not wanted.prefix
+        polls = self._lock_waits if is_lock else self._polls
+        if len(polls) >= (MAX_LOCK_WAITS if is_lock else max_polls):
+            error = ConfigError(
+                f"a client may wait for {MAX_LOCK_WAITS} locks at once; use more clients"
+                if is_lock
+                else f"a client may have {max_polls} watches at once; watch a prefix instead, or "
+                "raise [clients] max_requests on the members"
+            )
+            self._fail(batch, error)
+            return None
+        polls.add(batch.id)
+        wait = max(0.0, wanted.wait - (self._loop.time() - batch.started))
+        payload = event_request_codec.encode(msgspec.structs.replace(wanted, wait=wait))
+        return Request(batch.id, Kind.LOCK_WAIT if is_lock else _EVENTS, [payload])
 
     def _has_sent_command(self) -> bool:
         return any(each.kind is _COMMAND for each in self._sent.values())
@@ -357,114 +399,147 @@ class Dispatcher:
 
     def on_replies(self, replies: Replies) -> None:
         """Handle a frame from the member. An error closes the link."""
-        sent, calls, seen = self._sent, self._calls, 0
+        seen = 0
         try:
             for reply in replies.items:
+                seen = max(seen, reply.index)
                 if reply.outcome is _RESULTS:
-                    seen = max(seen, reply.index + len(reply.others))
-                    self._on_results(reply)
-                    continue
-                request = sent.pop(reply.id, None)
-                if request is None:
-                    raise ProtocolViolation(f"a reply to the unknown request {reply.id}")
-                self._sent_bytes -= len(request.payload)
-                if reply.index > seen:  # This is faster than `max`.
-                    seen = reply.index
-                call = calls.get(reply.id)
-                if call is not None and reply.outcome is _RESULT:
-                    self._on_result(call, reply)
+                    seen = max(seen, self._on_results(reply))
+                elif (
+                    batch := self._take_answered([reply.id])
+                ).kind is not _EVENTS and reply.outcome is _RESULT:
+                    self._resolve(batch, [reply.data], reply.index)
                 else:
-                    self._on_other_reply(call, reply)
+                    self._on_other_reply(batch, reply)
         finally:
             if seen and replies.cluster:
                 if replies.cluster != self.cluster.value:
                     self._seen = 0
                     self.cluster.set(replies.cluster)
                 self._seen = max(self._seen, seen)
-        for polls in filter(None, (self._polls, self._lock_waits)):
-            polls.difference_update(reply.id for reply in replies.items)
         if self._commands or self._reads or self._urgent:
             self._flush_soon()
-        self._notify()
+        if self._waiters:
+            self._notify()
 
-    def _on_results(self, reply: Reply) -> None:
-        """Finish commands that were applied together. This is the usual case, so it has one loop."""
-        ids, self._reason = (reply.id, *reply.others), ""
-        calls = list(map(self._calls.get, ids))
-        version = self.connection.welcome.version if self.connection else 1
-        results = self._outcomes.decode_small(
-            reply.data, (it and it.value for it in calls), version
-        )
-        if len(results) != len(ids) or len(self._sent.keys() & ids) != len(ids):
-            raise ProtocolViolation(f"results that do not match the requests from {reply.id} on")
-        self._sent_bytes -= sum(map(len, map(_payload, map(self._sent.pop, ids))))
-        for call, applied, result in zip(calls, applied_from(reply.index), results, strict=False):
-            if call is not None:
-                del self._calls[call.id]
-                self._call_bytes -= len(call.payload)
-                if not call.pending.done():
-                    applied.result = result
-                    call.pending.set_result(applied)
+    def _take_answered(self, ids: list[int]) -> Batch:
+        """Remove and return a sent batch that has a prefix of these ids. Split one if necessary."""
+        sent, first = self._sent, ids[0]
+        if (batch := sent.get(first)) is None:
+            earlier = range(first, first - first % _BATCH_CALLS - 1, -1)
+            batch = next(filter(None, map(sent.get, earlier)), None)
+            if batch is None or batch.id + len(batch.sent) <= first:
+                raise ProtocolViolation(f"a reply to the unknown call {first}")
+            batch = self._split(batch, first - batch.id)
+        length = min(len(batch.sent), len(ids))
+        if length > 1 and ids[:length] != list(range(first, first + length)):
+            length = next(at for at, id_ in enumerate(ids) if id_ != first + at)
+        if length < len(batch.sent):
+            self._split(batch, length)
+        del sent[first]
+        self._sent_calls -= length
+        self._sent_bytes -= sum(map(len, batch.sent))
+        batch.sent = ()
+        if batch.kind is _EVENTS:
+            self._polls.discard(first)
+            self._lock_waits.discard(first)
+        return batch
 
-    def _on_result(self, call: Call, reply: Reply) -> None:
-        self._reason, kind = "", call.kind
-        try:
-            if kind is _EVENTS:
-                result: Any = event_page_codec.decode(reply.data)
+    def _on_results(self, reply: Reply) -> int:
+        """Finish the calls that one reply answers, and return the highest index of their results."""
+        ids, items = [reply.id, *reply.others], results_codec.decode(reply.data)
+        if len(items) != len(ids):
+            raise ProtocolViolation(f"results that do not match the calls from {reply.id} on")
+        start, index = 0, reply.index
+        while start < len(ids):
+            batch = self._take_answered(ids[start : start + _BATCH_CALLS])
+            stop = start + len(batch.values)
+            if batch.kind is _COMMAND:
+                self._resolve(batch, items[start:stop], reply.index + start)
+                index = reply.index + stop - 1
             else:
-                version = self.connection.welcome.version if self.connection else 1
-                result = self._outcomes.decode_result(reply.data, call.value, version)
-        except CodecError as error:
-            self._on_error(call, reply, error)
-            return
-        if (kind is _COMMAND or kind is _URGENT) and not isinstance(result, Rejected):
-            result = Applied(reply.index, result)
-        elif call.with_index and not isinstance(result, Rejected):
-            result = QueryResultAt(result, Index(reply.index))
-        self._finish(call, result)
+                self._resolve(batch, items[start:stop], reply.index)
+            start = stop
+        return index
 
-    def _on_other_reply(self, call: Call | None, reply: Reply) -> None:
+    def _resolve(self, batch: Batch, items: Sequence[Any], index: int) -> None:
+        """Finish a batch with items of `results_codec`. ``index`` is that of its first call."""
+        if not self._finish(batch):
+            return
+        self._reason = ""
+        version = self.connection.welcome.version if self.connection else 1
+        results = self._outcomes.decode_results(items, batch.values, version)
+        if batch.kind is _COMMAND or batch.kind is _URGENT:
+            for pending, result, applied in zip(
+                batch.futures, results, applied_from(index), strict=False
+            ):
+                if pending.done():
+                    continue
+                if isinstance(result, MosaikError):
+                    pending.set_exception(_after_applying(result, int(applied)))
+                else:
+                    applied.result = result
+                    pending.set_result(applied)
+            return
+        for pending, result in zip(batch.futures, results, strict=True):
+            if pending.done():
+                continue
+            if isinstance(result, MosaikError):
+                pending.set_exception(result)
+            else:
+                pending.set_result(
+                    QueryResultAt(result, Index(index)) if batch.with_index else result
+                )
+
+    def _on_other_reply(self, batch: Batch, reply: Reply) -> None:
+        """Handle a page of events, or a reply without a result. The batch has one call."""
         outcome = reply.outcome
         if reply.data and (outcome is Outcome.NOT_SERVED or outcome is Outcome.UNKNOWN):
             self._reason, self._unserved_at = reply.data.decode(errors="replace"), self._loop.time()
             self._pause()
-        if call is None:
+        if batch.id not in self._batches:
             return
         if outcome is Outcome.NO_RESULT:
-            self._finish(call, result_unavailable(reply.index))
-        elif outcome is Outcome.ERROR:
+            self._fail(batch, result_unavailable(reply.index))
+        elif outcome is _RESULT or outcome is Outcome.ERROR:
             self._reason = ""
             try:
-                error = self._outcomes.decode_error(reply.data)
-            except CodecError as invalid:
-                error = invalid
-            self._on_error(call, reply, error)
+                if outcome is _RESULT:
+                    self._on_page(batch, event_page_codec.decode(reply.data))
+                else:
+                    self._on_error(batch, reply, self._outcomes.decode_error(reply.data))
+            except CodecError as error:
+                self._on_error(batch, reply, error)
         else:
-            if outcome is Outcome.NO_SESSION and call.session is self._session:
+            if outcome is Outcome.NO_SESSION and batch.session is self._session:
                 self._session = ClientSession(int.from_bytes(reply.data[:8]))
-            self._retry(call, is_unknown=outcome is Outcome.UNKNOWN)
+            self._retry(batch, is_unknown=outcome is Outcome.UNKNOWN)
 
-    def _on_error(self, call: Call, reply: Reply, error: MosaikError) -> None:
-        if call.kind is Kind.COMMAND and reply.index and isinstance(error, CodecError):
-            error = ResultUnavailable(
-                f"the command was applied at index {reply.index}; do not repeat it. But {error}",
-                index=reply.index,
-            )
-        elif isinstance(error, Offline):
-            error.commands = [call.value]
-        elif call.is_in_doubt and not reply.index:
+    def _on_page(self, batch: Batch, page: EventPage) -> None:
+        if self._finish(batch) and not batch.futures[0].done():
+            batch.futures[0].set_result(page)
+
+    def _on_error(self, batch: Batch, reply: Reply, error: MosaikError) -> None:
+        if isinstance(error, Offline):
+            error.commands = batch.values
+        elif batch.kind is _COMMAND and reply.index:
+            error = _after_applying(error, reply.index)
+        elif batch.is_in_doubt:
             # This member refused the command, but another may have accepted an earlier attempt.
-            error = self._failure(call, str(error))
-        self._finish(call, error)
-
-    def _retry(self, call: Call, *, is_unknown: bool) -> None:
-        if call.value is _CLOSE_SESSION:  # It is not worth a retry, because the session expires.
-            self._finish(call, None)
+            self._give_up(batch, str(error))
             return
-        if call.kind is _COMMAND:
-            call.is_in_doubt |= is_unknown
+        self._fail(batch, error)
+
+    def _retry(self, batch: Batch, *, is_unknown: bool) -> None:
+        if (
+            batch.values[0] is _CLOSE_SESSION
+        ):  # It is not worth a retry, because the session expires.
+            self._give_up(batch, self._reason)
+            return
+        if batch.kind is _COMMAND:
+            batch.is_in_doubt |= is_unknown
             self._is_rewinding = True
-        self._enqueue(call)
+        self._enqueue(batch)
 
     def _pause(self) -> None:
         if self._flusher is not None:
@@ -481,22 +556,24 @@ class Dispatcher:
 
     def detach(self, reason: str, *, is_unknown: bool) -> None:
         """Stop using the member, and queue its unanswered calls. ``is_unknown`` puts them in doubt."""
-        sent, self._sent, self._sent_bytes = self._sent, {}, 0
+        sent, self._sent, self._sent_calls, self._sent_bytes = self._sent, {}, 0, 0
         self.connection = None
         self._polls.clear()
         self._lock_waits.clear()
         self._cancels, self._is_draining, self._reason = [], False, reason
-        for id_ in sent:
-            if (call := self._calls.get(id_)) is not None:
-                self._retry(call, is_unknown=is_unknown)
+        for id_ in sorted(sent.keys() & self._batches.keys()):
+            sent[id_].sent = ()
+            self._retry(sent[id_], is_unknown=is_unknown)
         self._notify()
 
     def on_refused(self, refusal: MosaikError) -> None:
         """Fail all calls, because every known member has refused the client."""
         self._refusal = refusal
-        for call in list(self._calls.values()):
-            error = self._failure(call, str(refusal)) if call.is_in_doubt else copy(refusal)
-            self._finish(call, error)
+        for batch in list(self._batches.values()):
+            if batch.is_in_doubt:
+                self._give_up(batch, str(refusal))
+            else:
+                self._fail(batch, copy(refusal))
         self._commands.clear()
         self._reads.clear()
         self._notify()
@@ -543,12 +620,12 @@ class Dispatcher:
         """Give unfinished commands a moment, fail the remaining calls, and close the session."""
         try:
             await self._until(
-                lambda: all(call.kind is not Kind.COMMAND for call in self._calls.values()),
+                lambda: all(each.kind is not _COMMAND for each in self._batches.values()),
                 _CLOSE_TIMEOUT,
             )
         finally:
-            for call in list(self._calls.values()):
-                self._finish(call, self._failure(call, "the client was closed"))
+            for batch in list(self._batches.values()):
+                self._give_up(batch, "the client was closed")
             self._deadlines.stop()
         if self._session is not None and self.connection is not None:
             payload = self._session.close()
@@ -556,6 +633,34 @@ class Dispatcher:
             with suppress(MosaikError):  # The session then expires.
                 await pending
             self._deadlines.stop()
+
+
+def _count_starting(payloads: list[bytes], room: int) -> int:
+    """Return how many payloads start within ``room`` bytes, even with the largest headers."""
+    if sum(map(len, payloads)) + SESSION_OVERHEAD * len(payloads) <= room:
+        return len(payloads)
+    ends = list(accumulate(len(each) + SESSION_OVERHEAD for each in payloads))
+    return bisect_left(ends, room) + 1
+
+
+def _failure(kind: Kind, value: object, reason: str, *, is_in_doubt: bool) -> MosaikError:
+    """Return the error for a call that is given up."""
+    if kind is not _COMMAND:
+        return QueryOffline(f"query not served: {reason}. Retrying is safe", value)
+    if is_in_doubt:
+        return OutcomeUnknown(
+            f"outcome unknown: {reason}. The command may have been applied; check before retrying",
+            [value],
+        )
+    return Offline(f"not applied: {reason}. Retrying is safe", [value])
+
+
+def _after_applying(error: MosaikError, index: int) -> MosaikError:
+    """Return the error for a command that was applied. A `CodecError` would say that it was not."""
+    if not isinstance(error, CodecError):
+        return error
+    message = f"the command was applied at index {index}; do not repeat it. But {error}"
+    return ResultUnavailable(message, index=index)
 
 
 #: The value of the call that closes the session.

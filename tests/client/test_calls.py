@@ -1,28 +1,120 @@
-"""The sequence numbers of a client's session."""
+"""A client's batches: their sequence numbers, and the outcomes and timeouts of their calls."""
 
 from __future__ import annotations
 
-from mosaik.client.calls import Call, ClientSession
+import asyncio
+from typing import Any
+
+import pytest
+
+from mosaik import Machine, Rejected, command, query
+from mosaik.client import dispatcher
+from mosaik.client.calls import Batch, ClientSession
+from mosaik.config import ClientsSection
+from mosaik.errors import GroupError, Offline, OutcomeUnknown, ResultUnavailable
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
 from mosaik.primitives.session_header import unwrap
+from tests.client.member import member
 
 
-def numbers(session: ClientSession, call: Call) -> tuple[int, int]:
-    header, command = unwrap(session.wrap(call))
-    assert header is not None
-    assert command == call.payload
-    return header.sequence, header.first_unanswered
+class Echo(Machine, name="echo"):
+    seen: list[str] = []
+
+    @command
+    def write(self, text: str) -> Any:
+        if text == "refuse":
+            raise Rejected(text)
+        self.seen.append(text)
+        return object() if text == "opaque" else text
+
+    @query
+    def read(self, text: str) -> str:
+        if text == "fail":
+            raise KeyError(text)
+        return text
 
 
-async def test_session_keeps_the_number_of_a_retry_and_acknowledges_finished_commands() -> None:
-    *calls, extra = (Call(id_, Kind.COMMAND, None, b"x", 1, Pending(), 0, 1) for id_ in range(4))
-    session = ClientSession(0)
-    assert [numbers(session, call) for call in calls] == [(1, 1), (2, 1), (3, 1)]
+@pytest.fixture(autouse=True)
+def join_calls_on_a_slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dispatcher, "_BATCH_TIME", 60)
 
-    session.acknowledge({calls[0].id, extra.id})
-    assert numbers(session, calls[0]) == (1, 1)
 
-    session.acknowledge({calls[2].id, extra.id})
-    assert numbers(session, extra) == (4, 3)
-    assert numbers(session, calls[2]) == (3, 3)
+def batch_of(id_: int, calls: int) -> Batch:
+    futures = [Pending[Any]() for _ in range(calls)]
+    return Batch(id_, Kind.COMMAND, [None] * calls, [b"x"] * calls, futures, 1, 0, 1)
+
+
+def numbers(session: ClientSession, batch: Batch) -> list[tuple[int, int]]:
+    headers, commands = zip(*map(unwrap, session.wrap(batch)), strict=True)
+    assert list(commands) == batch.payloads
+    return [(header.sequence, header.first_unanswered) for header in headers]
+
+
+async def test_session_keeps_the_numbers_of_a_retry_and_acknowledges_finished_commands() -> None:
+    session, first, second, extra = (
+        ClientSession(0),
+        batch_of(0, 1),
+        batch_of(10, 3),
+        batch_of(20, 1),
+    )
+    assert numbers(session, first) == [(1, 1)]
+    assert numbers(session, second) == [(2, 1), (3, 1), (4, 1)]
+
+    session.acknowledge({first.id, extra.id})
+    assert numbers(session, first) == [(1, 1)]
+
+    rest = second.split(1)
+    session.acknowledge({rest.id, extra.id})
+    assert numbers(session, extra) == [(5, 3)]
+    assert numbers(session, rest) == [(3, 3), (4, 3)]
+
+
+@pytest.mark.parametrize(
+    "limits", [None, ClientsSection(max_requests=7), ClientsSection(max_bytes=1000)]
+)
+async def test_commands_of_a_batch_have_their_own_outcomes(limits: ClientsSection | None) -> None:
+    texts, machine = [str(number) for number in range(300)], Echo()
+    texts[5], texts[140] = "refuse", "opaque"
+    async with member(machine, limits) as node, node.client(Echo()) as client:
+        calls = [client.execute(Echo.write(text)) for text in texts]
+        calls[7].cancel()
+        outcomes: list[Any] = await asyncio.gather(*calls, return_exceptions=True)
+        assert machine.seen == texts[:5] + texts[6:]
+        errors = {n: type(it) for n, it in enumerate(outcomes) if isinstance(it, BaseException)}
+        assert errors == {5: Rejected, 7: asyncio.CancelledError, 140: ResultUnavailable}
+        assert outcomes[140].index == outcomes[0] + 140
+        for number in set(range(300)) - errors.keys():
+            assert outcomes[number] == outcomes[0] + number
+            assert outcomes[number].result == texts[number]
+
+
+async def test_queries_of_a_batch_have_their_own_outcomes() -> None:
+    texts = ["a", "b", "fail", "c" * 200_000, "d" * 200_000, "fail", "e", "f"]
+    async with member(Echo()) as node, node.client(Echo()) as client:
+        calls = [client.query(Echo.read(text)) for text in texts]
+        last = client.query_at(Echo.read("g"))
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert ["fail" if type(it) is GroupError else it for it in outcomes] == texts
+        assert (await last).state_position == node.group.applied
+
+
+async def test_at_the_timeout_only_the_sent_part_of_a_batch_is_in_doubt(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(dispatcher, "_CLOSE_TIMEOUT", 0)
+    monkeypatch.setattr(dispatcher, "_CLOSE_SESSION_TIMEOUT", 0)
+    async with (
+        member(Echo(), ClientsSection(max_requests=2)) as node,
+        node.client(Echo()) as client,
+    ):
+        assert client.member is not None
+        node.hub.separate(client.peer, client.member)
+        commands = [Echo.write(text) for text in "abc"]
+        calls = [client.execute(each, timeout=0.05) for each in commands]
+        patient = client.execute(Echo.write("d"), timeout=600)
+        errors: list[Any] = await asyncio.gather(*calls, return_exceptions=True)
+        assert list(map(type, errors)) == [OutcomeUnknown, OutcomeUnknown, Offline]
+        assert [error.commands for error in errors] == [[each] for each in commands]
+        assert not patient.done()
+        patient.cancel()

@@ -80,7 +80,7 @@ VISIT = CODEC.encode(Audit.visit())
 
 
 async def ask(link: Link, kind: Kind, payload: bytes) -> Reply:
-    link.send(frame(Request(1, kind, payload)))
+    link.send(frame(Request(1, kind, [payload])))
     while not (replies := await receive(link)):
         pass
     return replies[0]
@@ -161,7 +161,7 @@ async def test_each_command_of_a_frame_is_authorized_and_stamped(
     async with member(Audit()) as node:
         link = await raw_link(node, Audit(), key)
         payloads = VISIT, stamp("other") + VISIT, VISIT, VISIT
-        link.send(frame(*(Request(n, Kind.COMMAND, each) for n, each in enumerate(payloads))))
+        link.send(frame(*(Request(n, Kind.COMMAND, [each]) for n, each in enumerate(payloads))))
         replies: dict[int, Reply] = {}
         while len(replies) < len(payloads):
             replies |= {id_: it for it in await receive(link) for id_ in (it.id, *it.others)}

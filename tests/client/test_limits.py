@@ -78,13 +78,21 @@ ATTACKS = {
     "tiny piece": [HEADER.pack(lanes._MORE, 0) + b"x"],
     "endless frame": [HEADER.pack(lanes._MORE, 0) + bytes(1 << 20)] * 21,
     "false confirmation": [HEADER.pack(0, 1 << 40)],
-    "large urgent command": [frame(Request(1, Kind.URGENT, bytes(65)))],
-    "invalid urgent command": [frame(Request(1, Kind.URGENT, b"\xa3bad"))],
-    "too many requests": [frame(*(Request(n, Kind.STRONG_QUERY) for n in range(5)))],
-    "too many bytes": [frame(*(Request(n, Kind.COMMAND, bytes(600)) for n in range(3)))],
-    "repeated id": [frame(Request(1, Kind.WEAK_QUERY), Request(1, Kind.WEAK_QUERY))],
+    "large urgent command": [frame(Request(1, Kind.URGENT, [bytes(65)]))],
+    "invalid urgent command": [frame(Request(1, Kind.URGENT, [b"\xa3bad"]))],
+    "too many requests": [frame(*(Request(n, Kind.STRONG_QUERY, [b""]) for n in range(5)))],
+    "too many bytes": [frame(*(Request(n, Kind.COMMAND, [bytes(600)]) for n in range(3)))],
+    "repeated id": [frame(Request(1, Kind.WEAK_QUERY, [b""]), Request(1, Kind.WEAK_QUERY, [b""]))],
+    "overlapping ids": [
+        frame(Request(1, Kind.WEAK_QUERY, [b""] * 2), Request(2, Kind.WEAK_QUERY, [b""]))
+    ],
+    "too many calls in a request": [frame(Request(1, Kind.STRONG_QUERY, [b""] * 5))],
+    "too many calls in a frame": [
+        frame(*[Request(1, Kind.CANCEL, [b""] * 512)] * 2, Request(1, Kind.WEAK_QUERY, [b""]))
+    ],
+    "request without a call": [frame(Request(1, Kind.COMMAND, []))],
     "pings": [frame()] * 1001,
-    "cancellations": [frame(Request(1, Kind.CANCEL))] * 1001,
+    "cancellations": [frame(Request(1, Kind.CANCEL, [b""]))] * 1001,
 }
 
 
@@ -120,7 +128,7 @@ async def test_invalid_hello_is_refused() -> None:
 async def test_undecodable_command_never_enters_the_log() -> None:
     async with member(Counter()) as node:
         link, before = await raw_link(node), node.group.log_position
-        link.send(frame(Request(1, Kind.COMMAND, b"\xa3bad")))
+        link.send(frame(Request(1, Kind.COMMAND, [b"\xa3bad"])))
         (reply,) = await receive(link)
         assert reply.outcome is Outcome.ERROR
         assert node.group.log_position == before
@@ -129,7 +137,7 @@ async def test_undecodable_command_never_enters_the_log() -> None:
 async def test_refused_lock_waits_leave_nothing_on_the_member() -> None:
     async with member(Counter()) as node:
         link = await raw_link(node)
-        link.send(frame(Request(1, Kind.LOCK_WAIT, b"", 2)))
+        link.send(frame(Request(1, Kind.LOCK_WAIT, [b""], 2)))
         (reply,) = await receive(link)
         (served,) = node.group._running.state.clients
         assert reply.outcome is Outcome.ERROR
@@ -141,8 +149,8 @@ async def test_commands_of_one_frame_have_their_own_outcomes() -> None:
         link, add = await raw_link(node), Codec[object](Counter().command_type).encode(ADD)
         lost = wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, 1), add)
         payloads = [add, b"\xa3bad", lost, lost[:10], add]
-        requests = [Request(n, Kind.COMMAND, payload) for n, payload in enumerate(payloads)]
-        link.send(frame(*requests, Request(5, Kind.COMMAND, add, version=2)))
+        requests = [Request(n, Kind.COMMAND, [payload]) for n, payload in enumerate(payloads)]
+        link.send(frame(*requests, Request(5, Kind.COMMAND, [add], version=2)))
         replies: dict[int, Reply] = {}
         while len(replies) < 6:
             replies |= {it.id: it for it in await receive(link)}
@@ -191,7 +199,7 @@ async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
         (accepted,) = [each for each in node.hub.links if not each.initiator]
         query = Codec[object](machine.query_type).encode(Map.Get("k"))
         (served,) = node.network.groups()._clients._services[node.group._running]._connections
-        accepted.frame_received(frame(*(Request(n, Kind.WEAK_QUERY, query) for n in range(100))))
+        accepted.frame_received(frame(*(Request(n, Kind.WEAK_QUERY, [query]) for n in range(100))))
         node.hub.separate(link.remote, accepted.remote)
         monkeypatch.setattr(connection, "IDLE_TIMEOUT", 0.2)
         await until(lambda: accepted.closed)
@@ -262,7 +270,7 @@ async def test_deep_command_among_flat_ones_never_enters_the_log() -> None:
         with pytest.raises(CodecError, match="levels deep"):
             await node.group.execute(deep)
         link = await raw_link(node, KeyValue())
-        link.send(frame(*(Request(n, Kind.COMMAND, each) for n, each in enumerate(payloads))))
+        link.send(frame(*(Request(n, Kind.COMMAND, [each]) for n, each in enumerate(payloads))))
         outcomes: dict[int, Outcome] = {}
         while len(outcomes) < 2:
             outcomes |= {it.id: it.outcome for it in await receive(link)}

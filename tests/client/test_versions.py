@@ -9,7 +9,7 @@ import pytest
 
 from mosaik import Machine, Since, command, query
 from mosaik.errors import GroupMismatch, VersionNotInForce
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec, results_codec
 from mosaik.machines import Counter
 from tests.client.processes import with_clients
 
@@ -85,13 +85,13 @@ def test_result_class_may_differ_in_fields_with_defaults() -> None:
 
     older = make_dataclass("Receipt", [("total", int)])
     old, new = codec(older), codec(Receipt)
-    assert new.decode_result(old.encode_result(older(3))) == Receipt(3)
-    assert old.decode_result(new.encode_result(Receipt(3, "gift"))) == older(3)
+    assert new.decode_results([old.encode_result(older(3))], ()) == [Receipt(3)]
+    assert old.decode_results([new.encode_result(Receipt(3, "gift"))], ()) == [older(3)]
 
 
 def test_small_results_keep_their_types_when_encoded_together() -> None:
     codec, small = OutcomeCodec(Counter()), [None, True, -(2**63), 2**64 - 1, 0.5]
-    decoded = codec.decode_small(codec.encode_small(small) or b"", (), 1)
+    decoded = codec.decode_results(results_codec.decode(codec.encode_small(small) or b""), ())
     assert list(map(repr, decoded)) == list(map(repr, small))
     assert codec.encode_small([1, 2**64]) is None
     assert codec.encode_small([1, (2,)]) is None

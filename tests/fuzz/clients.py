@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from mosaik.client.connection import connect
 from mosaik.groups.clients import lanes, operator_protocol, wire
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec, results_codec
 from mosaik.machines import Counter
 from mosaik.machines.events import EventRequest
 from mosaik.primitives.encoding.codec import Codec
@@ -29,6 +29,7 @@ CODECS: Final[tuple[Codec[Any], ...]] = (
     wire.answer_codec,
     wire.requests_codec,
     wire.replies_codec,
+    results_codec,
     wire.event_page_codec,
     operator_protocol.greeting_codec,
     operator_protocol.request_codec,
@@ -44,18 +45,24 @@ def messages() -> Iterator[bytes]:
     yield OUTCOMES.encode_result({"a": (1, {2.5})})
 
 
+def decode_result(data: bytes) -> None:
+    OUTCOMES.decode_results([data], ())
+
+
 def requests() -> Iterator[bytes]:
     command = Codec[Any](Counter().command_type).encode(Counter.Increment(1))
     query = Codec[Any](Counter().query_type).encode(Counter.Value())
     items = [
-        wire.Request(1, wire.Kind.COMMAND, command),
-        wire.Request(2, wire.Kind.COMMAND, wrap(SessionHeader(SessionOp.CLOSE, 7))),
-        wire.Request(3, wire.Kind.COMMAND, wrap(SessionHeader(SessionOp.COMMAND, 7, 1), command)),
-        wire.Request(4, wire.Kind.STRONG_QUERY, query),
-        wire.Request(5, wire.Kind.WEAK_QUERY, query),
-        wire.Request(6, wire.Kind.EVENTS, wire.event_request_codec.encode(EventRequest())),
-        wire.Request(6, wire.Kind.CANCEL),
-        wire.Request(7, wire.Kind.URGENT, command),
+        wire.Request(1, wire.Kind.COMMAND, [command]),
+        wire.Request(2, wire.Kind.COMMAND, [wrap(SessionHeader(SessionOp.CLOSE, 7))]),
+        wire.Request(3, wire.Kind.COMMAND, [wrap(SessionHeader(SessionOp.COMMAND, 7, 1), command)]),
+        wire.Request(4, wire.Kind.STRONG_QUERY, [query]),
+        wire.Request(5, wire.Kind.WEAK_QUERY, [query]),
+        wire.Request(6, wire.Kind.EVENTS, [wire.event_request_codec.encode(EventRequest())]),
+        wire.Request(6, wire.Kind.CANCEL, [b""]),
+        wire.Request(7, wire.Kind.URGENT, [command]),
+        wire.Request(8, wire.Kind.COMMAND, [command] * 2),
+        wire.Request(10, wire.Kind.STRONG_QUERY, [query] * 2),
     ]
     for part in (items, *([each] for each in items)):
         yield lanes._HEADER.pack(0, 0) + wire.requests_codec.encode(wire.Requests(b"", 0, part))
@@ -112,7 +119,7 @@ def requests_of_running_member() -> Iterator[bytes]:
 TARGETS: Final = {
     "client-wire": Target(
         messages,
-        (*map(round_trip, CODECS), OUTCOMES.decode_error, OUTCOMES.decode_result),
+        (*map(round_trip, CODECS), OUTCOMES.decode_error, decode_result),
         (*CODEC, "mosaik.groups.clients.outcome_codec"),
     ),
     "client-requests": Target(

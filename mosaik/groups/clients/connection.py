@@ -2,7 +2,8 @@
 
 Theory of operation
 -------------------
-Receiving a frame queues *steps*: short functions that check commands, run a query or encode results.
+Receiving a frame queues *steps*: short functions that check commands, run queries or encode results.
+A step handles many calls, as a list of ids and a list of payloads, and answers them with one reply.
 The service runs the steps of all its clients in turn, in time slices, so that no client can delay
 heartbeats or starve the others. Steps run in order. The commands that one slice has checked are
 proposed together and in that order, and its replies are sent in one frame.
@@ -22,7 +23,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count, groupby, repeat
 from operator import attrgetter
@@ -47,7 +48,7 @@ from mosaik.errors import (
 from mosaik.groups.bonds.admission import NO_TICKET
 from mosaik.groups.clients.admission import Pass, authorize, has_internal, report_denial
 from mosaik.groups.clients.lanes import Lanes
-from mosaik.groups.clients.outcome_codec import OutcomeCodec
+from mosaik.groups.clients.outcome_codec import OutcomeCodec, results_codec
 from mosaik.groups.clients.wire import (
     ALL_ANSWERED,
     BATCH_BYTES,
@@ -87,19 +88,30 @@ _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 _MAX_BACKLOG: Final = 1024 * 1024
 #: Seconds between checks whether the client has read them.
 _BACKLOG_POLL: Final = 0.005
-#: The most commands that one step checks.
-_MAX_CHECKED: Final = 128
+#: The most commands that one step checks, and the most queries that it runs.
+_STEP_CALLS: Final = 128
 #: The most frames without a request between two calls of `ClientConnection.supervise`.
 _MAX_EMPTY_FRAMES: Final = 1000
 # Python 3.11 is slow to look up the member of an enum.
 _CANCEL: Final = Kind.CANCEL
+_COMMAND: Final = Kind.COMMAND
 _LOCK_WAIT: Final = Kind.LOCK_WAIT
 _URGENT: Final = Kind.URGENT
 _RESULT: Final = Outcome.RESULT
 _RESULTS: Final = Outcome.RESULTS
 _PONG: Final = replies_codec.encode(Replies(b"", []))
 
-_id, _kind, _payload, _version = map(attrgetter, ("id", "kind", "payload", "version"))
+#: What the applier may return instead of a result that the client receives as it is.
+_NOT_RESULTS: Final = (
+    CachedResult,
+    UnavailableResult,
+    KeysFull,
+    Skipped,
+    VersionNotInForce,
+    PermissionDenied,
+)
+
+_kind_and_version: Final = attrgetter("kind", "version")
 
 
 class ServedGroup(NamedTuple):
@@ -136,9 +148,11 @@ class ClientConnection:
         self._loop = asyncio.get_running_loop()
         #: Each step is a function and its arguments.
         self._steps: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
-        #: The valid commands of the current slice.
-        self._checked: list[Request] = []
-        #: The payload size of each unanswered request, and their sum.
+        #: The ``perf_counter`` time at which the current slice ends, and the commands that it has checked.
+        self._until = 0.0
+        self._checked_ids: list[int] = []
+        self._checked: list[bytes] = []
+        #: The payload size of each unanswered call, and their sum.
         self._unanswered: dict[int, int] = {}
         self._unanswered_bytes = 0
         #: The task of each request for events, or None until its first step has run.
@@ -159,36 +173,37 @@ class ClientConnection:
     def _on_frame(self, frame: bytes) -> None:
         """Queue the steps for a frame of requests. An error closes the link."""
         requests = requests_codec.decode(frame)
-        if all(each.kind is _CANCEL and each.id not in self._polls for each in requests.items):
+        items = requests.items
+        if not items or (
+            items[0].kind is _CANCEL
+            and all(each.kind is _CANCEL and each.id not in self._polls for each in items)
+        ):
             self._on_ping()
             return
-        if requests.items[0].kind is _URGENT:
-            self._submit_urgent(requests.items)
+        if items[0].kind is _URGENT:
+            self._submit_urgent(*_calls_of(items))
             return
-        version = self._group.running.machine.version
-        after_barrier: list[Request] = []
+        after_barrier: list[tuple[list[int], list[bytes]]] = []
         # Consecutive requests of one kind are admitted and queued together.
-        for kind, group in groupby(requests.items, _kind):
-            items = list(group)
+        for (kind, version), group in groupby(items, _kind_and_version):
+            ids, payloads = _calls_of(group)
             if kind is _CANCEL:
-                self._cancel_polls(items)
+                self._cancel_polls(ids)
                 continue
             if kind is _LOCK_WAIT:
-                self._lock_waits.update(map(_id, items))
-            self._admit(items)
-            if max(map(_version, items)) > version:
-                self._queue(self._refuse_version, [it for it in items if it.version > version])
-                items = [it for it in items if it.version <= version]
-            if kind is Kind.COMMAND:
-                starts = range(0, len(items), _MAX_CHECKED)
-                self._queue(self._check, [items[at : at + _MAX_CHECKED] for at in starts])
+                self._lock_waits.update(ids)
+            self._admit(ids, payloads)
+            if version > self._group.running.machine.version:
+                self._queue(self._refuse_version, ids, repeat(version))
+            elif kind is _COMMAND:
+                self._queue_calls(self._check, ids, payloads)
             elif kind is Kind.EVENTS or kind is _LOCK_WAIT:
-                self._polls.update(dict.fromkeys(map(_id, items)))
-                self._queue(self._start_poll, items)
+                self._polls.update(dict.fromkeys(ids))
+                self._queue(self._start_poll, ids, payloads)
             elif kind is Kind.WEAK_QUERY and self._is_current(requests):
-                self._queue(self._query, items, repeat(requests.seen))
+                self._queue_calls(self._query, ids, payloads, requests.seen)
             else:
-                after_barrier += items
+                after_barrier.append((ids, payloads))
         if after_barrier:
             self._steps.append((self._start_barrier, (after_barrier,)))
         self._group.serve(self)
@@ -207,6 +222,13 @@ class ClientConnection:
         """Queue the calls that ``map(step, *arguments)`` would make."""
         self._steps.extend(zip(repeat(step), zip(*arguments, strict=False)))
 
+    def _queue_calls(
+        self, step: Callable[..., None], ids: list[int], payloads: list[bytes], *arguments: Any
+    ) -> None:
+        for start in range(0, len(ids), _STEP_CALLS):
+            part = slice(start, start + _STEP_CALLS)
+            self._steps.append((step, (ids[part], payloads[part], *arguments)))
+
     def _on_ping(self) -> None:
         """Answer at once, so that a member with a long queue is not mistaken for a dead one."""
         self._empty_frames += 1
@@ -215,11 +237,11 @@ class ClientConnection:
         if self.link.backlog < _MAX_BACKLOG:
             self._lanes.send_urgent(_PONG)
 
-    def _admit(self, requests: list[Request]) -> None:
+    def _admit(self, ids: list[int], payloads: list[bytes]) -> None:
         limits, unanswered = self._group.limits, self._unanswered
-        sizes = list(map(len, map(_payload, requests)))
-        total = len(unanswered) + len(requests)
-        unanswered.update(zip(map(_id, requests), sizes, strict=True))
+        sizes = list(map(len, payloads))
+        total = len(unanswered) + len(ids)
+        unanswered.update(zip(ids, sizes, strict=True))
         self._unanswered_bytes += sum(sizes)
         if len(unanswered) < total:
             raise ProtocolViolation("the client reused the id of an unanswered request")
@@ -230,14 +252,14 @@ class ClientConnection:
                 f"{limits.max_bytes} bytes"
             )
 
-    def _refuse_version(self, request: Request) -> None:
-        self._lock_waits.discard(request.id)
+    def _refuse_version(self, id_: int, version: int) -> None:
+        self._lock_waits.discard(id_)
         machine = self._group.running.machine
         error = VersionNotInForce(
-            f"the request needs version {request.version} of {type(machine).__name__}, but the "
+            f"the request needs version {version} of {type(machine).__name__}, but the "
             f"member runs version {machine.version}. Upgrade all members before their clients"
         )
-        self._fail(request.id, error)
+        self._fail(id_, error)
 
     def _when_done(self, future: asyncio.Future[Any], step: Callable[[Any], None]) -> None:
         """Queue ``step(future)`` when the future is done."""
@@ -253,53 +275,52 @@ class ClientConnection:
 
     # -- commands -----------------------------------------------------------------------------------
 
-    def _check(self, requests: list[Request]) -> None:
+    def _check(self, ids: list[int], payloads: list[bytes]) -> None:
         try:
-            permitted, denied = self._validate(requests)
+            ids, payloads, denied = self._validate(ids, payloads)
         except CodecError as error:
-            if len(requests) == 1:
-                self._fail(requests[0].id, error)
+            if len(ids) == 1:
+                self._fail(ids[0], error)
             else:  # The next steps find the culprit.
-                self._steps.extendleft((self._check, ([each],)) for each in reversed(requests))
+                calls = zip(reversed(ids), reversed(payloads), strict=True)
+                self._steps.extendleft((self._check, ([id_], [each])) for id_, each in calls)
             return
-        self._checked += permitted
+        self._checked_ids += ids
+        self._checked += payloads
         for id_, denial in denied.items():
             self._fail(id_, denial)
 
     def _validate(
-        self, requests: list[Request]
-    ) -> tuple[list[Request], dict[int, PermissionDenied]]:
-        """Return the permitted commands with their stamps, and the refusals of the others by id.
+        self, ids: list[int], payloads: list[bytes]
+    ) -> tuple[list[int], list[bytes], dict[int, PermissionDenied]]:
+        """Return the ids and stamped payloads of the permitted commands, and the others' refusals by id.
 
         Every command passes here. If one is invalid, raise `CodecError` and change nothing.
         """
-        payloads = list(map(_payload, requests))
         commands = self._requests.codec.check_all(payloads)
         if has_reserved(payloads):
             pairs = zip(commands, payloads, strict=True)
             commands = [InternalCommand() if has_reserved([it]) else each for each, it in pairs]
         if self._caller is None and not has_internal(commands):
-            return requests, {}
-        permitted: list[Request] = []
+            return ids, payloads, {}
+        permitted: list[bytes] = []
         denied: dict[int, PermissionDenied] = {}
-        for request, command in zip(requests, commands, strict=True):
+        for id_, payload, command in zip(ids, payloads, commands, strict=True):
             try:
                 authorize(self._group.running, self._caller, command, is_command=True)
             except PermissionDenied as error:
-                denied[request.id] = error
+                denied[id_] = error
             else:
-                request.payload = self._stamp + request.payload
-                permitted.append(request)
-        return permitted, denied
+                permitted.append(self._stamp + payload)
+        return [id_ for id_ in ids if id_ not in denied], permitted, denied
 
     def _propose_checked(self) -> None:
-        requests, self._checked = self._checked, []
-        ids = list(map(_id, requests))
+        ids, payloads = self._checked_ids, self._checked
+        self._checked_ids, self._checked = [], []
         if self._group.running.state.draining.value:
             reason = b"the member is shutting down"
             self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))
             return
-        payloads = list(map(_payload, requests))
         self._requests.submit_each(payloads, partial(self._on_outcomes, ids))
 
     def _on_outcomes(self, ids: list[int], outcomes: Outcomes) -> None:
@@ -312,24 +333,37 @@ class ClientConnection:
         elif error is not None:
             self._queue(self._fail, ids, repeat(error))
         else:
-            self._steps.append((self._finish_commands, (ids, outcomes.results, outcomes.first)))
+            self._queue_results(ids, outcomes.results, outcomes.first)
         self._group.schedule(self)
 
+    def _queue_results(self, ids: list[int], results: Sequence[Any], first: int) -> None:
+        """Queue the reply to commands. It joins the last one if the indices are consecutive."""
+        if self._steps and self._steps[-1][0] == self._finish_commands:
+            earlier_ids, earlier_results, start = self._steps[-1][1]
+            if start + len(earlier_ids) == first and len(earlier_ids) < MAX_BATCH:
+                earlier_ids += ids
+                earlier_results += results
+                return
+        self._steps.append((self._finish_commands, (ids, list(results), first)))
+
     def _finish_commands(self, ids: list[int], results: Sequence[Any], first: int) -> None:
-        """Answer all commands with one reply if their results are small, and otherwise one by one."""
+        """Answer commands with consecutive indices, with one reply if they all have plain results."""
         if len(ids) == 1:
             self._finish_command(ids[0], results[0], first)
-        elif (encoded := OutcomeCodec.encode_small(results)) is None:
+        elif (encoded := OutcomeCodec.encode_small(results)) is not None:
+            self._reply_all(ids, encoded, first)
+        elif any(issubclass(cls, _NOT_RESULTS) for cls in {*map(type, results)}):
             self._queue(self._finish_command, ids, results, count(first))
-        else:
-            self._unanswered_bytes -= sum(map(self._unanswered.pop, ids))
-            self._replies.append(Reply(ids[0], _RESULTS, encoded, first, tuple(ids[1:])))
-            self._reply_bytes += len(encoded)
+        elif (done := self._succeed_all(ids, results, range(first, first + len(ids)))) < len(ids):
+            rest = (ids[done:], results[done:], first + done)
+            self._steps.appendleft((self._finish_commands, rest))
 
     def _finish_command(self, id_: int, result: Any, index: int) -> None:
         if isinstance(result, CachedResult):
             result, index = result.result, result.applied_at
-        if isinstance(result, UnavailableResult):
+        if not isinstance(result, _NOT_RESULTS):
+            self._succeed(id_, result, index)
+        elif isinstance(result, UnavailableResult):
             self._reply(id_, Outcome.NO_RESULT, b"", index)
         elif isinstance(result, KeysFull):
             error = self._group.outcomes.encode_error(Offline(str(result)))
@@ -344,9 +378,8 @@ class ClientConnection:
             self._report_if_denied(result)
             self._succeed(id_, result, index)
 
-    def _submit_urgent(self, requests: list[Request]) -> None:
-        payloads = list(map(_payload, requests))
-        self._unanswered_urgent += len(requests)
+    def _submit_urgent(self, ids: list[int], payloads: list[bytes]) -> None:
+        self._unanswered_urgent += len(ids)
         if (
             self._unanswered_urgent > self._group.limits.max_requests + MAX_URGENT
             or max(map(len, payloads)) > MAX_URGENT_BYTES
@@ -354,16 +387,16 @@ class ClientConnection:
             raise ProtocolViolation("the client sent too many or too large urgent commands")
         if not self._is_authorized():
             return
-        permitted, denied = self._validate(requests)
+        permitted, payloads, denied = self._validate(ids, payloads)
         if denied:
             if self.link.backlog >= _MAX_BACKLOG:
                 raise ProtocolViolation("the client does not read the refusals of its commands")
-            self._unanswered_urgent -= len(requests) - len(permitted)
+            self._unanswered_urgent -= len(ids) - len(permitted)
             errors = map(OutcomeCodec.encode_error, denied.values())
             replies = list(map(Reply, denied, repeat(Outcome.ERROR), errors))
             self._lanes.send_urgent(self._encode(replies))
-        report = partial(self._finish_urgent, list(map(_id, permitted)))
-        self._requests.submit_each(list(map(_payload, permitted)), report, is_urgent=True)
+        report = partial(self._finish_urgent, permitted)
+        self._requests.submit_each(payloads, report, is_urgent=True)
 
     def _finish_urgent(self, ids: list[int], outcomes: Outcomes) -> None:
         ids = ids[outcomes.start : outcomes.stop]
@@ -391,53 +424,52 @@ class ClientConnection:
 
     # -- queries and events -------------------------------------------------------------------------
 
-    def _start_barrier(self, requests: list[Request]) -> None:
-        self._when_done(self._requests.catch_up(), partial(self._pass_barrier, requests))
+    def _start_barrier(self, queries: list[tuple[list[int], list[bytes]]]) -> None:
+        self._when_done(self._requests.catch_up(), partial(self._pass_barrier, queries))
 
-    def _pass_barrier(self, requests: list[Request], barrier: Pending[int]) -> None:
-        if (error := barrier.exception()) is None:
-            self._queue(self._query, requests, repeat(barrier.result()))
-        else:
-            self._queue(self._fail, map(_id, requests), repeat(error))
+    def _pass_barrier(
+        self, queries: list[tuple[list[int], list[bytes]]], barrier: Pending[int]
+    ) -> None:
+        for ids, payloads in queries:
+            if (error := barrier.exception()) is None:
+                self._queue_calls(self._query, ids, payloads, barrier.result())
+            else:
+                self._queue(self._fail, ids, repeat(error))
 
-    def _query(self, request: Request, min_index: int) -> None:
+    def _query(self, ids: list[int], payloads: list[bytes], min_index: int) -> None:
         applied = self._host.applier.applied
         if self._host.is_rebuilding:  # A refusal would make the client pause its commands too.
-            self._start_barrier([request])
-            return
-        if applied < min_index or self._host.applier.is_suspended:
-            self._reply(request.id, Outcome.NOT_SERVED, b"the member is rebuilding its state")
-            return
-        try:
-            query = self._group.queries.decode(request.payload)
-            authorize(self._group.running, self._caller, query, is_command=False)
-        except (CodecError, PermissionDenied) as error:
-            self._fail(request.id, error)
-            return
-        try:
-            result = self._host.gate.query(query)
-        except (KeyboardInterrupt, SystemExit):
-            raise  # These are meant for the process.
-        except BaseException as error:  # noqa: BLE001 - the client receives the error
-            self._fail(request.id, error, applied)
-        else:
-            self._succeed(request.id, result, applied)
+            self._start_barrier([(ids, payloads)])
+        elif applied < min_index or self._host.applier.is_suspended:
+            reason = b"the member is rebuilding its state"
+            self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))
+        elif (done := self._succeed_all(ids, self._results(payloads), [applied] * len(ids))) < len(
+            ids
+        ):
+            self._steps.appendleft((self._query, (ids[done:], payloads[done:], min_index)))
 
-    def _cancel_polls(self, requests: list[Request]) -> None:
-        for request in requests:
-            if (task := self._polls.pop(request.id, None)) is not None:
+    def _results(self, payloads: list[bytes]) -> Iterator[Any]:
+        """Run queries one by one, as their results are taken."""
+        running, caller, run = self._group.running, self._caller, self._host.gate.query
+        for query in map(self._group.queries.decode, payloads):
+            authorize(running, caller, query, is_command=False)
+            yield run(query)
+
+    def _cancel_polls(self, ids: list[int]) -> None:
+        for id_ in ids:
+            if (task := self._polls.pop(id_, None)) is not None:
                 task.cancel()
 
-    def _start_poll(self, request: Request) -> None:
+    def _start_poll(self, id_: int, payload: bytes) -> None:
         async def poll() -> EventPage:
-            wanted = event_request_codec.decode(request.payload)
+            wanted = event_request_codec.decode(payload)
             authorize(self._group.running, self._caller, wanted, is_command=False)
             return await self._host.watchers.read(wanted)
 
         task = self._loop.create_task(poll(), name="mosaik client events")
-        self._when_done(task, partial(self._finish_poll, request.id))
-        if request.id in self._polls:
-            self._polls[request.id] = task
+        self._when_done(task, partial(self._finish_poll, id_))
+        if id_ in self._polls:
+            self._polls[id_] = task
         else:
             task.cancel()
 
@@ -455,6 +487,29 @@ class ClientConnection:
             self._reply(id_, Outcome.RESULT, data, self._host.applier.applied)
 
     # -- replying -----------------------------------------------------------------------------------
+
+    def _succeed_all(self, ids: list[int], results: Iterable[Any], indices: Sequence[int]) -> int:
+        """Answer calls until one fails, the frame is full or the slice ends. Return how many."""
+        encode, clock, until = self._group.outcomes.encode_result, time.perf_counter, self._until
+        room, encoded = BATCH_BYTES - self._reply_bytes, list[bytes]()
+        try:
+            for data in map(encode, results):
+                encoded.append(data)
+                room -= len(data)
+                if room <= 0 or clock() > until:
+                    break
+        except (KeyboardInterrupt, SystemExit):
+            raise  # These are meant for the process.
+        except BaseException as error:  # noqa: BLE001 - the client receives the error
+            self._fail(ids[len(encoded)], error, indices[len(encoded)])
+            done = len(encoded) + 1
+        else:
+            done = len(encoded)
+        if len(encoded) == 1:  # This saves a copy of a large result.
+            self._reply(ids[0], _RESULT, encoded[0], indices[0])
+        elif encoded:
+            self._reply_all(ids[: len(encoded)], results_codec.encode(encoded), indices[0])
+        return done
 
     def _succeed(self, id_: int, result: Any, index: int) -> None:
         try:
@@ -475,6 +530,11 @@ class ClientConnection:
         self._replies.append(Reply(id_, outcome, data, index))
         self._reply_bytes += len(data)
 
+    def _reply_all(self, ids: list[int], results: bytes, index: int) -> None:
+        self._unanswered_bytes -= sum(map(self._unanswered.pop, ids))
+        self._replies.append(Reply(ids[0], _RESULTS, results, index, tuple(ids[1:])))
+        self._reply_bytes += len(results)
+
     def send_status(self, status: Status) -> None:
         """Include the member's new status in the next frame."""
         self._status = status
@@ -488,7 +548,7 @@ class ClientConnection:
             if self._backlog_timer is None:  # Poll, because a link does not report its progress.
                 self._backlog_timer = self._loop.call_later(_BACKLOG_POLL, self._on_backlog_timer)
             return False
-        self._read_at = self._loop.time()
+        self._read_at, self._until = self._loop.time(), until
         steps, replies, clock = self._steps, self._replies, time.perf_counter
         while steps and self._reply_bytes < BATCH_BYTES and len(replies) < MAX_BATCH:
             step, arguments = steps.popleft()
@@ -567,6 +627,17 @@ class ClientConnection:
             task.cancel()
         if self._backlog_timer is not None:
             self._backlog_timer.cancel()
+
+
+def _calls_of(requests: Iterable[Request]) -> tuple[list[int], list[bytes]]:
+    """Return the ids and the payloads of the calls in requests of one frame."""
+    ids, payloads = list[int](), list[bytes]()
+    for request in requests:
+        ids += range(request.id, request.id + len(request.payloads))
+        payloads += request.payloads
+        if len(ids) > MAX_BATCH:
+            raise ProtocolViolation(f"a frame with more than {MAX_BATCH} calls")
+    return ids, payloads
 
 
 def _reason(error: BaseException) -> bytes:

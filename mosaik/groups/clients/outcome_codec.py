@@ -13,12 +13,17 @@ from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.unknown import mark_literals
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.transport.contract import MAX_FRAME
 
 _MAX_MESSAGE: Final = 4096
+_UNDECODABLE: Final = "the client cannot decode the result; give it the members' classes"
 _SMALL: Final = frozenset((type(None), bool, int, float))
 
 _error_codec: Final[Codec[tuple[str, str]]] = Codec(tuple[str, str])
-_small_codec: Final[Codec[Sequence[Any]]] = Codec(list[bool | int | float | None])
+#: A small result stands for itself, and any other is the bytes of `OutcomeCodec.encode_result`.
+results_codec: Final[Codec[Sequence[Any]]] = Codec(
+    list[bool | int | float | bytes | None], limit=MAX_FRAME
+)
 
 
 class OutcomeCodec:
@@ -49,21 +54,26 @@ class OutcomeCodec:
     def encode_small(results: Sequence[Any]) -> bytes | None:
         """Encode results together if all are None, booleans or 64-bit numbers. Otherwise return None."""
         try:
-            return _small_codec.encode(results) if _SMALL.issuperset(map(type, results)) else None
+            return results_codec.encode(results) if _SMALL.issuperset(map(type, results)) else None
         except CodecError:
             return None
 
-    def decode_small(self, data: bytes, requests: Iterable[Any], version: int) -> Sequence[Any]:
-        """Do `decode_result` for the results of `encode_small`."""
-        results = _small_codec.decode(data)
-        return list(map(self._mark, results, requests)) if version > self._version else results
+    def decode_results(
+        self, items: Sequence[Any], requests: Iterable[Any], version: int = 1
+    ) -> Sequence[Any]:
+        """Return the results for items of `results_codec`, from a member that implements ``version``.
 
-    def decode_result(self, data: bytes, request: Any = None, version: int = 1) -> Any:
-        """Decode a request's result from a member that implements ``version``, or raise `CodecError`."""
-        result = self._results.decode(data)
-        if type(result) is UnavailableResult:
-            raise CodecError("the client cannot decode the result; give it the members' classes")
-        return self._mark(result, request) if version > self._version else result
+        A `CodecError` takes the place of one that cannot be decoded.
+        """
+        if bytes in map(type, items):
+            decode = self._results.decode
+            items = [decode(each) if type(each) is bytes else each for each in items]
+            if UnavailableResult in map(type, items):
+                items = [
+                    CodecError(_UNDECODABLE) if type(it) is UnavailableResult else it
+                    for it in items
+                ]
+        return list(map(self._mark, items, requests)) if version > self._version else items
 
     def _mark(self, result: Any, request: Any) -> Any:
         with suppress(RecursionError):  # A result that is nested so deeply stays as it is.

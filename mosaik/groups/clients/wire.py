@@ -10,7 +10,7 @@ The proof does not cover the group id, which depends on consensus parameters tha
 know. The key and the machine's signature select the group.
 
 After the handshake, the client sends `Requests` and the member sends `Replies`. Each frame holds
-everything that became ready in one turn of the event loop. The member answers every request exactly
+everything that became ready in one turn of the event loop. The member answers every call exactly
 once, in any order, and answers an empty frame with a possibly empty frame. These frames travel in `Lanes`.
 
 The version is part of the protocol's name. Within a version, a message may gain trailing fields with
@@ -33,7 +33,7 @@ from mosaik.primitives.position import MAX_COUNT
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 
 PROTOCOL: Final = "mosaik/clients/1"
-#: A frame ends with the request or reply that takes it to this many bytes, or this many items.
+#: A frame ends with the request or reply that takes it to this many bytes, or this many calls.
 BATCH_BYTES: Final = 256 * 1024
 MAX_BATCH: Final = 512
 #: The most locks that one client may wait for at once.
@@ -134,8 +134,8 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=0):
         entry: The member's signed peer entry, with its tickets.
         version: The newest machine version that the member implements.
         schema: The member's `Internals.schema` for the newest version that both sides implement.
-        max_requests: The most unanswered requests that the client may have.
-        max_bytes: The client may send a request only while its unanswered ones hold fewer bytes.
+        max_requests: The most unanswered calls that the client may have.
+        max_bytes: The client may send a call only while its unanswered ones hold fewer bytes.
         session_epoch: The epoch for a new session; see `SessionTable`.
     """
 
@@ -192,16 +192,16 @@ class Kind(IntEnum):
 
 
 class Request(msgspec.Struct, array_like=True, gc=False):
-    """One request.
+    """Calls of one kind, each with one payload. They have consecutive ids, and their own outcomes.
 
     Attributes:
-        id: A number that no other unanswered request of the link has.
-        version: The oldest machine version that understands the payload.
+        id: That of the first call. No two unanswered calls of a link have the same id.
+        version: The oldest machine version that understands the payloads.
     """
 
     id: _Count
     kind: Kind
-    payload: bytes = b""
+    payloads: Annotated[list[bytes], Meta(min_length=1, max_length=MAX_BATCH)]
     version: _Count = 1
 
 
@@ -219,7 +219,7 @@ class Requests(msgspec.Struct, array_like=True):
 
 
 class Outcome(IntEnum):
-    """The outcome of a request, which determines the meaning of `Reply.data`."""
+    """The outcome of a call, which determines the meaning of `Reply.data`."""
 
     #: The data is the result, which may be a `Rejected`.
     RESULT = 0
@@ -233,16 +233,16 @@ class Outcome(IntEnum):
     NO_SESSION = 4
     #: The command was applied, but its result was not kept.
     NO_RESULT = 5
-    #: The data is an array with the small results of commands that have consecutive indices.
+    #: The data has the results of queries of one state, or of commands with consecutive indices.
     RESULTS = 6
 
 
 class Reply(msgspec.Struct, array_like=True, gc=False):
-    """The answer to a request.
+    """The answer to a call, or to several.
 
     Attributes:
         index: That of the command, or of the state that the query read.
-        others: With ``RESULTS``, the ids of the commands after the first.
+        others: With ``RESULTS``, the ids of the calls after the first.
     """
 
     id: _Count

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mosaik.client.calls import Call
+from mosaik.client.calls import Batch
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import Lease
 from mosaik.coordination.target import Target
@@ -43,9 +43,9 @@ def _slow_scenario(fault: str, *, clients: int = 3, think_seconds: float = 0.4) 
 def _retry_without_session(patch: pytest.MonkeyPatch) -> None:
     retry = Dispatcher._retry
 
-    def retry_as_new(dispatcher: Dispatcher, call: Call, *, is_unknown: bool) -> None:
-        retry(dispatcher, call, is_unknown=is_unknown)
-        call.session, call.is_in_doubt = None, False
+    def retry_as_new(dispatcher: Dispatcher, batch: Batch, *, is_unknown: bool) -> None:
+        retry(dispatcher, batch, is_unknown=is_unknown)
+        batch.session, batch.is_in_doubt = None, False
 
     patch.setattr(Dispatcher, "_retry", retry_as_new)
 
@@ -217,10 +217,10 @@ def watch_resumes_one_revision_late(patch: pytest.MonkeyPatch) -> None:
     """A request for events that moves to another member skips a revision."""
     retry = Dispatcher._retry
 
-    def retry_later_revision(dispatcher: Dispatcher, call: Call, *, is_unknown: bool) -> None:
-        if call.kind is Kind.EVENTS and call.value.since is not None:
-            call.value = replace(call.value, since=call.value.since + 1)
-        retry(dispatcher, call, is_unknown=is_unknown)
+    def retry_later_revision(dispatcher: Dispatcher, batch: Batch, *, is_unknown: bool) -> None:
+        if batch.kind is Kind.EVENTS and batch.values[0].since is not None:
+            batch.values = [replace(batch.values[0], since=batch.values[0].since + 1)]
+        retry(dispatcher, batch, is_unknown=is_unknown)
 
     patch.setattr(Dispatcher, "_retry", retry_later_revision)
 
