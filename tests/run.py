@@ -53,17 +53,19 @@ COSTLIEST: Final = 15
 
 @dataclass
 class Totals:
-    """The number of tests by outcome, and their seconds by file."""
+    """The number of tests by outcome, their seconds by file, and the reason of each failure."""
 
     outcomes: Counter[str] = field(default_factory=Counter[str])
     seconds: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
+    failures: list[str] = field(default_factory=list[str])
 
     def add_report(self, report: Path) -> None:
         """Add the tests of a JUnit report."""
         for case in ElementTree.parse(report).getroot().iter("testcase"):
             tags = {child.tag for child in case}
-            if tags & {"failure", "error"}:
+            if problems := case.findall("failure") + case.findall("error"):
                 self.outcomes["failed"] += 1
+                self.failures.append(f"{case.get('name')}: {problems[0].get('message', ''):.1000}")
             else:
                 self.outcomes["skipped" if "skipped" in tags else "passed"] += 1
             # The class name is the module's name, followed by that of the class if there is one.
@@ -137,6 +139,8 @@ def main() -> int:
     totals = run_selection(given.selection, given.pytest_arguments)
     counts = totals.outcomes
     print_costliest(totals.seconds)
+    for failure in totals.failures:  # Again, because they are far up in a long output.
+        print(f"\nFAILED {failure}")
     print(f"\nThe tests took {time.monotonic() - started:.0f} s.")
     print(f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped")
     return 1 if counts["failed"] or not counts.total() else 0

@@ -122,8 +122,7 @@ async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenera
 
 def enable_monitoring(cluster: Cluster) -> Cluster:
     """Give each node of a cluster that has not started a monitoring endpoint. Return the cluster."""
-    taken = {node.settings["network"]["listen"] for node in cluster}
-    free = {f"127.0.0.1:{port}" for port in free_ports(2 * len(cluster.nodes))} - taken
+    free = {f"127.0.0.1:{port}" for port in free_ports(len(cluster.nodes))}
     for node in cluster:
         node.settings["monitoring"] = {"listen": free.pop()}
     return cluster

@@ -18,6 +18,7 @@ from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equ
 from mosaik.testing.harness import MachineHarness, StateChanged
 from mosaik.testing.machines.check import check_machine
 from mosaik.testing.offline import StoredLog, read_log
+from mosaik.testing.ports import free_ports
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode, NodeDisk
 from mosaik.testing.processes.process import (
@@ -26,7 +27,6 @@ from mosaik.testing.processes.process import (
     ProcessEnded,
     ProcessEvent,
     RequestFailed,
-    free_ports,
 )
 from mosaik.testing.recorder import AcknowledgedCommand, Recorder
 

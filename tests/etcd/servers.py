@@ -40,7 +40,7 @@ async def mosaik_members(
     cluster = Cluster(
         directory, nodes=count, machine="mosaik.machines:KeyValue", consensus=consensus
     )
-    free = {f"127.0.0.1:{port}" for port in free_ports(2 * count)} - set(cluster.addresses)
+    free = {f"127.0.0.1:{port}" for port in free_ports(count)}
     for node in cluster:
         node.settings["etcd"] = {"listen": free.pop()}
     async with cluster:

@@ -24,7 +24,7 @@ from mosaik.config import Config
 from mosaik.errors import ConfigError, DialError, GroupError
 from mosaik.groups import GroupKey
 from mosaik.groups.status import GroupReport
-from mosaik.testing.processes.process import free_ports
+from mosaik.testing.ports import free_ports
 
 #: Seconds that the nodes have to form a group, and between two checks of that.
 _START_TIMEOUT: Final = 60.0

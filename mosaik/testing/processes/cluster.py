@@ -29,8 +29,9 @@ from mosaik.primitives.ids import PeerId
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import StoredLog, read_log
+from mosaik.testing.ports import free_ports
 from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode, NodeDisk
-from mosaik.testing.processes.process import NotRunning, free_ports
+from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import (
     Proxy,
     ProxyThread,
@@ -191,8 +192,9 @@ class Cluster:
         Args:
             beside: The node whose side of every `partition` and `cut` the client is on. By default,
                 the client reaches all nodes through any partition.
-            **options: Further arguments of `Client`, such as `timeout`. `machine` defaults to a new
-                instance of the first node's, which this process must be able to import.
+            **options: Further arguments of `Client`, such as `timeout`, which defaults to 30 s.
+                `machine` defaults to a new instance of the first node's, which this process must be
+                able to import.
 
         Raises:
             ConfigError: The machine cannot be imported, an option is invalid, or `beside` is given
@@ -200,6 +202,7 @@ class Cluster:
         """
         if "machine" not in options:
             options["machine"] = create_machine(self.nodes[0].settings["group"].get("machine"))
+        options.setdefault("timeout", DEFAULT_TIMEOUT)  # The nodes may still be starting.
         if beside is not None:
             self._require_proxy()
             options["transport"] = partial(

@@ -6,9 +6,7 @@ import asyncio
 import itertools
 import json
 import os
-import random
 import signal
-import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -23,9 +21,6 @@ ProcessEvent = Mapping[str, Any]
 _MAX_LINE: Final = 256 * 1024 * 1024
 #: The number of bytes from the end of the process's log to include in an error.
 _LOG_TAIL_BYTES: Final = 4000
-#: Below Linux's ephemeral range (32768 and up), so that an outgoing connection cannot take the port
-#: of a process that is restarting.
-_PORTS: Final = range(20_000, 32_000)
 
 
 class ProcessEnded(MosaikError):
@@ -283,19 +278,3 @@ def _parse_event(line: bytes) -> ProcessEvent | None:
 
 def _is_event(value: object) -> TypeGuard[ProcessEvent]:
     return isinstance(value, dict) and "event" in value
-
-
-def free_ports(count: int) -> list[int]:
-    """Return `count` distinct TCP ports that are currently free on 127.0.0.1. They are not reserved."""
-    ports: list[int] = []
-    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
-        if len(ports) == count:
-            break
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            ports.append(port)
-    return ports

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import random
 import re
 import signal
-import socket
 import tempfile
 import time
 from collections.abc import Sequence
@@ -17,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from mosaik.errors import ConfigError, StorageUnavailable
 from mosaik.storage import Description, Storage, Store
 from mosaik.storage.backends.user.plugin import class_url
+from mosaik.testing.ports import free_ports
 from mosaik.testing.storage.worker.launcher import Launcher, Place
 
 if TYPE_CHECKING:
@@ -26,9 +25,6 @@ if TYPE_CHECKING:
 PEER = b"k" * 32
 #: Matches the password in a URL.
 _PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*@")
-#: The ports for servers. The kernel gives none of these to outgoing connections, so a port stays free
-#: while its server is down.
-_PORTS: Final = range(10_000, 32_000)
 #: Seconds for the server in a container to come up.
 _CONTAINER_TIMEOUT: Final = 60.0
 
@@ -92,12 +88,8 @@ class BackendUnderTest:
         return text + ("&" if "?" in text else "?") * bool(query) + query
 
     def _port(self, directory: Path) -> int:
-        while directory not in self._ports:
-            port = random.SystemRandom().choice(_PORTS)
-            with socket.socket() as probe, suppress(OSError):
-                probe.bind(("127.0.0.1", port))
-                if port not in self._ports.values():
-                    self._ports[directory] = port
+        if directory not in self._ports:
+            self._ports[directory] = free_ports(1)[0]
         return self._ports[directory]
 
     def place(self, directory: Path, query: str = "") -> Place:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable
@@ -172,6 +173,13 @@ def test_free_ports_are_distinct_and_not_ephemeral() -> None:
     ports = free_ports(20)
     assert len(set(ports)) == 20
     assert all(port < 32_768 for port in ports)
+
+
+def test_free_ports_of_two_processes_never_coincide() -> None:
+    own = set(free_ports(150))
+    program = "from mosaik.testing.ports import free_ports; print(*free_ports(150))"
+    other = subprocess.check_output([sys.executable, "-c", program])
+    assert own.isdisjoint(map(int, other.split()))
 
 
 async def test_application_output_goes_to_log_not_events(make: Make, tmp_path: Path) -> None:

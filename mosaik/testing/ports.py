@@ -1,0 +1,53 @@
+"""TCP ports for processes that start later, which tests that run in parallel do not share."""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from itertools import cycle, islice
+from typing import Final
+
+_BLOCK_SIZE: Final = 200
+#: The first port of each block. All are below Linux's ephemeral range (32768 and up), so that an
+#: outgoing connection cannot take the port of a process that is restarting.
+_BLOCKS: Final = range(12_000, 32_000, _BLOCK_SIZE)
+
+
+def free_ports(count: int) -> list[int]:
+    """Return `count` distinct TCP ports that are currently free on 127.0.0.1.
+
+    Each process takes turns through its own block of 200 ports, so no other caller gets these while
+    their server is starting or down.
+
+    Raises:
+        OSError: The block has too few free ports, or no block is left.
+    """
+    candidates = islice(_claim_block(os.getpid()), _BLOCK_SIZE)
+    ports = list(islice(filter(_is_free, candidates), count))
+    if len(ports) < count:
+        raise OSError(errno.EADDRINUSE, f"{count} ports are needed, and {len(ports)} are free")
+    return ports
+
+
+@cache
+def _claim_block(_pid: int) -> Iterator[int]:
+    """Claim a block until this process exits, by holding the UDP port with its first number."""
+    for first in random.SystemRandom().sample(_BLOCKS, len(_BLOCKS)):
+        with socket.socket(type=socket.SOCK_DGRAM) as claim, suppress(OSError):
+            claim.bind(("127.0.0.1", first))
+            claim.detach()
+            return cycle(range(first, first + _BLOCK_SIZE))
+    raise OSError(errno.EADDRINUSE, f"{len(_BLOCKS)} other processes hold all blocks of ports")
+
+
+def _is_free(port: int) -> bool:
+    with socket.socket() as probe, suppress(OSError):
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.bind(("127.0.0.1", port))
+        return True
+    return False
