@@ -232,9 +232,9 @@ class _Measurer:
 
 def _items(part: inspect.Type, value: Any) -> Iterable[tuple[inspect.Type, Any]]:
     """Return the items of a container with their types, or nothing if the value is no such container."""
+    items: Any = value
     is_map = isinstance(part, inspect.DictType | inspect.FrozenDictType)
     if not isinstance(value, dict if is_map else (list, tuple, set, frozenset)):
         return ()
-    items: Any = value
     # Repeating the types fits a list, a tuple, and the alternating keys and values of a map.
     return zip(cycle(children_of(part)), chain.from_iterable(items.items()) if is_map else items)
