@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import json
+import logging
 import secrets
 import shutil
 import sys
 import tempfile
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import TextIO
 
 import click
 import msgspec
 
 from mosaik.cli.node.run import run_async
 from mosaik.cli.options import json_option
-from mosaik.cli.output import ProgressBar, progress_bar
-from mosaik.demo.load import library_records, line_records
+from mosaik.demo.load import library_records
 from mosaik.demo.run import DemoOptions, run_demo
 from mosaik.errors import ConfigError
 
@@ -35,15 +35,6 @@ from mosaik.errors import ConfigError
     help="Number of times to kill the leader.",
 )
 @click.option(
-    "--input",
-    "source",
-    type=click.File("r", errors="surrogateescape"),
-    help=(
-        "Replicate the lines of this file (- for standard input) instead of checksums of "
-        "Python's standard library."
-    ),
-)
-@click.option(
     "--directory",
     type=click.Path(path_type=Path),
     help="Keep the nodes' files in this empty directory.",
@@ -56,13 +47,7 @@ from mosaik.errors import ConfigError
 )
 @json_option
 def demo(
-    backend: str,
-    nodes: int,
-    kills: int,
-    source: TextIO | None,
-    directory: Path | None,
-    seed: int,
-    as_json: bool,
+    backend: str, nodes: int, kills: int, directory: Path | None, seed: int, as_json: bool
 ) -> None:
     """Kill a local cluster's leader repeatedly; check for data loss.
 
@@ -72,7 +57,9 @@ def demo(
 
     Exits with status 1 if an acknowledged write is lost.
     """
-    records = library_records() if source is None else line_records(source)
+    # The demo's own node keeps dialing each node that it has killed, and would warn about that.
+    logging.getLogger("mosaik.discovery").setLevel(logging.ERROR)
+    records = library_records()
     options = DemoOptions(backend=backend, nodes=nodes, kills=kills, records=records, seed=seed)
     work_dir = directory or Path(tempfile.mkdtemp(prefix="mosaik-demo-"))
     try:
@@ -85,8 +72,7 @@ def demo(
     if not empty:
         raise ConfigError(f"{work_dir} is not empty; the demo needs a directory of its own")
     try:
-        with progress_bar("starting", kills, "kills") as bar:
-            report = run_async(run_demo(options, work_dir, _BarProgress(bar)))
+        report = run_async(run_demo(options, work_dir, partial(click.echo, err=True)))
     except BaseException:  # including Ctrl-C: leave no empty directory behind
         with suppress(OSError):
             work_dir.rmdir()  # fails, as intended, if a node has written to it
@@ -104,19 +90,3 @@ def demo(
         click.echo(report.summary())
     if not report.ok:
         sys.exit(1)
-
-
-class _BarProgress:
-    """Shows the demo's progress as a bar that counts kills."""
-
-    def __init__(self, bar: ProgressBar) -> None:
-        self._bar = bar
-        self._kills = 0
-
-    def stage(self, text: str) -> None:
-        self._bar.print(text)
-
-    def update(self, *, acknowledged: int, leader: str, term: int, kills: int) -> None:
-        self._bar.label = f"{acknowledged:,} acknowledged, leader {leader}, term {term}"
-        self._bar(kills - self._kills)
-        self._kills = kills

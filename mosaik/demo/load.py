@@ -6,23 +6,14 @@ import asyncio
 import hashlib
 import sysconfig
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from mosaik.errors import ConfigError, MosaikError, Offline, OutcomeUnknown
+from mosaik._util.loops import run_together
+from mosaik.errors import Offline, OutcomeUnknown
 from mosaik.groups import Group
 from mosaik.machines import Map
-from mosaik.primitives.position import Applied
-
-#: Maximum seconds to wait before retrying a rejected command.
-_RETRY_DELAY: Final = 0.1
-
-
-#: Maximum characters per input line, and maximum number of lines.
-_MAX_LINE: Final = 1024 * 1024
-_MAX_LINES: Final = 1_000_000
 
 
 class DemoRecord(NamedTuple):
@@ -44,23 +35,6 @@ def library_records() -> list[DemoRecord]:
         content = path.read_bytes()
         digest = hashlib.sha256(content).hexdigest()
         records.append(DemoRecord("/".join(parts), f"{len(content)} {digest}"))
-    return records
-
-
-def line_records(lines: Iterable[str]) -> list[DemoRecord]:
-    """Return one record per line, keyed by line number."""
-    records: list[DemoRecord] = []
-    for number, line in enumerate(lines, 1):
-        if len(line) > _MAX_LINE or number > _MAX_LINES:
-            raise ConfigError(
-                f"the input is too large at line {number}: the limit is {_MAX_LINES} "
-                f"lines of {_MAX_LINE} characters"
-            )
-        # Bytes that are not UTF-8 arrive as lone surrogates, which cannot be encoded. Escape them.
-        text = line.rstrip("\n").encode("utf-8", "backslashreplace").decode("utf-8")
-        records.append(DemoRecord(f"{number}", text))
-    if not records:
-        raise ConfigError("the input has no lines; there is nothing to replicate")
     return records
 
 
@@ -109,10 +83,7 @@ class LoadGenerator:
         self._on_acknowledged = on_acknowledged
         self._queue: deque[DemoRecord] = deque(next(generations))
         self.in_flight = 0
-        self._rejected = False
         self._finishing = False
-        self._failure: BaseException | None = None
-        self._completed = asyncio.Event()
 
     def finish(self) -> None:
         self._finishing = True
@@ -124,55 +95,32 @@ class LoadGenerator:
             MosaikError: A command failed for a reason other than a lost leader, such as the group
                 terminating.
         """
-        while not (self._finishing and not self._queue and not self.in_flight):
-            if self._rejected:
-                await self._wait_for_leader()
-            # A generation may be smaller than the window.
-            while self.in_flight < self._window and self._refill():
-                self._send(self._queue.popleft())
-            if self.in_flight:
-                self._completed.clear()
-                await self._completed.wait()
-            if self._failure is not None:
-                raise self._failure
+        senders = [self._keep_sending() for _ in range(self._window)]
+        await run_together(senders, until=asyncio.FIRST_EXCEPTION)
+
+    async def _keep_sending(self) -> None:
+        while self._refill():
+            await self._send(self._queue.popleft())
 
     def _refill(self) -> bool:
         if not self._queue and not self._finishing:
             self._queue.extend(next(self._generations))
         return bool(self._queue)
 
-    async def _wait_for_leader(self) -> None:
-        """Wait until the group is likely to accept commands again."""
-        self._rejected = False
-        await self._group.when().online()
-        # This node can be online while it still follows a leader that has just died. So also wait
-        # for the log to change, or for a short delay.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_RETRY_DELAY):
-                await self._group.when().log().changed()
-
-    def _send(self, record: DemoRecord) -> None:
+    async def _send(self, record: DemoRecord) -> None:
         self.ledger.sent[record.key] = record.value
         self.in_flight += 1
-        pending = self._group.execute(Map.Insert(record.key, record.value))
-        pending.add_done_callback(lambda future: self._record_outcome(record, future))
-
-    def _record_outcome(self, record: DemoRecord, future: asyncio.Future[Applied[Any]]) -> None:
-        self.in_flight -= 1
-        self._completed.set()
-        error = future.exception()
-        if error is None:
-            applied = future.result()
+        try:
+            applied = await self._group.execute(Map.Insert(record.key, record.value))
+        except Offline:
+            self._queue.append(record)
+            self.ledger.resent += 1
+        except OutcomeUnknown:
+            self.ledger.unknown.add(record.key)
+        else:
             self.ledger.acknowledged[record.key] = int(applied)
             if applied.result is not None:
                 self.ledger.duplicates.append(record.key)
             self._on_acknowledged()
-        elif isinstance(error, Offline):
-            # Callbacks run in the order of sending, so appending preserves that order.
-            self._queue.append(record)
-            self.ledger.resent += 1
-            self._rejected = True
-        elif isinstance(error, OutcomeUnknown):
-            self.ledger.unknown.add(record.key)
-        else:
-            self._failure = error if isinstance(error, MosaikError) else MosaikError(repr(error))
+        finally:
+            self.in_flight -= 1

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
@@ -36,8 +36,6 @@ WINDOW: Final = 64
 MAX_KILL_DELAY: Final = 0.02
 #: Entries between two snapshots. It is far below the default, so that kills interrupt snapshots too.
 SNAPSHOT_INTERVAL: Final = 1000
-#: Acknowledgements between two progress updates.
-PROGRESS_INTERVAL: Final = 50
 #: Seconds to wait for any one step. While waiting for many commands, the timeout restarts at each
 #: acknowledgement, because large commands on a slow disk take time.
 TIMEOUT: Final = 10.0
@@ -111,20 +109,10 @@ class DemoReport(msgspec.Struct, kw_only=True):
         )
 
 
-class DemoProgress(Protocol):
-    """A receiver of progress updates."""
-
-    def stage(self, text: str) -> None:
-        """Announce the next stage of the run."""
-        ...
-
-    def update(self, *, acknowledged: int, leader: str, term: int, kills: int) -> None:
-        """Report the current state. Called frequently."""
-        ...
-
-
-async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress) -> DemoReport:
+async def run_demo(options: DemoOptions, directory: Path, say: Callable[[str], None]) -> DemoReport:
     """Run the demo. The nodes keep their files in ``directory``, which is not cleaned up.
+
+    ``say`` is called with a line for each step.
 
     Raises:
         ConfigError: The backend does not survive a kill, or its URL is invalid.
@@ -144,14 +132,14 @@ async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress
         network="mosaik-demo",
         snapshots={"entries": SNAPSHOT_INTERVAL},
     )
-    progress.stage(f"starting {options.nodes} nodes on {report.backend} in {directory}")
+    say(f"starting {options.nodes} nodes on {report.backend} in {directory}")
     async with cluster:
-        progress.stage("waiting for a leader")
+        say("waiting for a leader")
         await cluster.wait_online(timeout=TIMEOUT)
-        load = await _replicate(options, cluster, report, progress)
-        progress.stage("stopping all nodes")
+        load = await _replicate(options, cluster, report, say)
+        say("stopping all nodes")
         await cluster.stop()
-        progress.stage("restarting all nodes and comparing their data")
+        say("restarting all nodes and comparing their data")
         findings, last = await verify(cluster, load.ledger)
     ledger = load.ledger
     report.acknowledged, report.unknown = len(ledger.acknowledged), len(ledger.unknown)
@@ -165,7 +153,7 @@ async def run_demo(options: DemoOptions, directory: Path, progress: DemoProgress
 
 
 async def _replicate(
-    options: DemoOptions, cluster: Cluster, report: DemoReport, progress: DemoProgress
+    options: DemoOptions, cluster: Cluster, report: DemoReport, say: Callable[[str], None]
 ) -> LoadGenerator:
     async with Network(cluster.network, bootstrap=cluster.addresses) as network:
         consensus = cluster.consensus.with_leadership(Observer())
@@ -179,7 +167,7 @@ async def _replicate(
                     f"the demo's client could not join the group within {TIMEOUT:.0f} s; "
                     f"see the nodes' logs in {cluster.directory}"
                 ) from error
-            killer = _Killer(options, cluster, group, report, progress)
+            killer = _Killer(options, cluster, group, report, say)
             load = LoadGenerator(
                 group,
                 generations(options.records),
@@ -200,13 +188,13 @@ class _Killer:
         cluster: Cluster,
         group: Group[Any, Any, Any],
         report: DemoReport,
-        progress: DemoProgress,
+        say: Callable[[str], None],
     ) -> None:
         self._options = options
         self._cluster = cluster
         self._group = group
         self._report = report
-        self._progress = progress
+        self._say = say
         self._random = random.Random(options.seed)  # noqa: S311 - it spreads kills, and protects nothing
         self._acknowledged = 0
         self._arrived = asyncio.Event()
@@ -214,8 +202,6 @@ class _Killer:
     def on_acknowledged(self) -> None:
         self._acknowledged += 1
         self._arrived.set()
-        if self._acknowledged % PROGRESS_INTERVAL == 0:
-            self._update_progress()
 
     async def run(self, load: LoadGenerator) -> None:
         """Perform all kills, then tell the load generator to finish."""
@@ -253,10 +239,16 @@ class _Killer:
         killed, before = time.monotonic(), self._acknowledged
         await node.kill()
         self._report.kills += 1
+        story = (
+            f"kill {self._report.kills} of {self._options.kills}: the leader {node.name}, "
+            f"with {before:,} writes acknowledged"
+        )
         # With fewer than three nodes there is no quorum until the node restarts.
         if self._options.nodes >= 3:
             await self._until("a command after the kill", lambda: self._acknowledged > before)
             self._report.failover.append(time.monotonic() - killed)
+            story += f"; the next one after {self._report.failover[-1]:.3f} s"
+        self._say(story)
         await node.start()
         await node.wait_for_event("online", timeout=TIMEOUT)
 
@@ -274,15 +266,6 @@ class _Killer:
                 f"{self._acknowledged}, running: {running}, leader: {self._leader()}); "
                 f"see the nodes' logs in {self._cluster.directory}"
             ) from error
-
-    def _update_progress(self) -> None:
-        leader = self._leader()
-        self._progress.update(
-            acknowledged=self._acknowledged,
-            leader=leader.name if leader else "none",
-            term=self._group.log_position.term,
-            kills=self._report.kills,
-        )
 
 
 def per_node_url(backend: str) -> str:

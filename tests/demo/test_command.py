@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from mosaik.demo.load import library_records
 from mosaik.storage import list_backends
 
 
-def demo(*arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
+def demo(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "mosaik", "demo", *arguments],
-        input=text,
         capture_output=True,
         text=True,
         timeout=100,
@@ -38,16 +38,17 @@ def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
     assert report["kills"] == kills
     assert report["acknowledged"] >= 1000
     assert len(report["failover"]) == kills
+    assert f"kill {kills} of {kills}: the leader node-" in done.stderr
+    assert "could not be reached" not in done.stderr
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(110)
-def test_demo_replicates_lines_from_stdin(tmp_path: Path) -> None:
-    text = "".join(f"line {number}\n" for number in range(300))
-    done = demo("--input", "-", "--kills", "0", "--directory", str(tmp_path / "demo"), text=text)
+def test_demo_without_kills_prints_summary_and_keeps_directory(tmp_path: Path) -> None:
+    done = demo("--kills", "0", "--directory", str(tmp_path / "demo"))
     assert done.returncode == 0, done.stderr
-    assert (
-        done.stdout.splitlines()[-1] == "acknowledged=300 lost=0 unknown=0 kills=0 backend=sqlite"
+    assert done.stdout.splitlines()[-1] == (
+        f"acknowledged={len(library_records())} lost=0 unknown=0 kills=0 backend=sqlite"
     )
     assert (tmp_path / "demo" / "node-1").is_dir()
 

@@ -40,20 +40,6 @@ class ScriptedGroup:
         else:
             pending.set_result(outcome)
 
-    def when(self) -> ScriptedGroup:
-        return self
-
-    def online(self) -> Pending[bool]:
-        return self.changed()
-
-    def log(self) -> ScriptedGroup:
-        return self
-
-    def changed(self) -> Pending[bool]:
-        pending: Pending[bool] = Pending()
-        pending.set_result(True)
-        return pending
-
 
 async def replicate(
     script: Script, *, rounds: int = 1, window: int = 4

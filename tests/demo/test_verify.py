@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.demo.load import CommandLedger, DemoRecord, generations, library_records, line_records
+from mosaik.demo.load import CommandLedger, DemoRecord, generations, library_records
 from mosaik.demo.run import per_node_url
 from mosaik.demo.verify import DemoFindings, check_log, check_logs_equal, check_results, check_state
 from mosaik.errors import ConfigError
@@ -124,16 +124,6 @@ def test_library_records_hold_size_and_digest() -> None:
     size, digest = records["asyncio/base_events.py"].split()
     assert int(size) > 10_000
     assert len(digest) == 64
-
-
-def test_line_records_preserve_text() -> None:
-    assert line_records(["one\n", "\udcff\n"]) == [("1", "one"), ("2", "\\udcff")]
-
-
-@pytest.mark.parametrize("lines", [[], ["x" * (1024 * 1024 + 1)]], ids=["none", "too long"])
-def test_line_records_refuse_empty_or_oversized_input(lines: list[str]) -> None:
-    with pytest.raises(ConfigError):
-        line_records(lines)
 
 
 @pytest.mark.parametrize(
