@@ -46,7 +46,7 @@ class JwtTicketBuilder:
     ```
 
     Args:
-        key: The signing key. Its `kid`, if any, is written to the token's header.
+        key: The signing key.
 
     Raises:
         ConfigError: `key` is not a signing key, or PyJWT is not installed.
@@ -166,8 +166,6 @@ class JwtTicketBuilder:
             raise ConfigError("build() takes a peer's id, which has 32 bytes")
         claims = self._claims(peer.hex(), to_timestamp("now", time.time() if now is None else now))
         header = {"typ": self._template.type}
-        if self._key.kid is not None:
-            header["kid"] = self._key.kid
         try:
             payload = canonical_json(claims).encode()
         except ValueError as error:  # the claims object adds one level of nesting

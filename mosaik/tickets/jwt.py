@@ -14,7 +14,7 @@ A token is accepted only if all of the following hold:
 * It has three parts and at most 8 KiB. Its header is strict JSON of at most 1 KiB, without `crit`
   or `b64`.
 * A configured key of the token's `alg` verifies the signature. A key is only ever used with its own
-  algorithm. If the token has a `kid`, keys with a different `kid` are skipped.
+  algorithm. Every such key is tried, whatever the token's `kid`.
 * `sub` is the id of the presenting peer, in lower-case hexadecimal.
 * `exp` is in the future, and `nbf`, if present, is not.
 * `iss`, `sub` and `jti` are strings, and `aud` is a string or a list of strings. `exp`, `nbf` and
@@ -93,8 +93,7 @@ class Jwt:
         self._keys = keys
         self._sets = sets
         self._policy = policy
-        # The kid is hashed because it affects which keys are tried. A real kid is never empty.
-        pinned = sorted((k.algorithm, bytes(k.fingerprint), k.kid or "") for k in keys)
+        pinned = sorted((k.algorithm, bytes(k.fingerprint)) for k in keys)
         named = sorted(key_set.name for key_set in sets)
         fields = (pinned, named, policy.signature_fields())
         self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, msgspec.msgpack.encode(fields))
@@ -309,12 +308,6 @@ class Jwt:
             raise InvalidTicket(
                 f"the token's alg is {quote(header.alg)}, which no configured key uses"
             )
-        if header.kid is not None:
-            keys = [key for key in keys if key.kid in (None, header.kid)]
-            if not keys:
-                raise InvalidTicket(
-                    f"the token's kid is {quote(header.kid)}, which no configured key has"
-                )
         if not any(verify_token(token, key.algorithm, key.material) for key in keys):
             raise InvalidTicket("no configured key verifies the token's signature")
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from mosaik import Network
 from mosaik.streams import Producer, wire
-from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
+from mosaik.tickets import Jwt, JwtTicketBuilder, SigningKey, load_signing_key
 from mosaik.transport import TlsTransport
 from tests.streams.support import KEY
 
@@ -26,7 +26,7 @@ async def command() -> list[str]:
     return line.split()
 
 
-async def produce(node: Network, staff: Es256SigningKey, guests: Es256SigningKey) -> None:
+async def produce(node: Network, staff: SigningKey, guests: SigningKey) -> None:
     validator = Jwt.key_set("readers", staff.verifying_key(), guests.verifying_key())
     builder = node.streams().producer(tuple[str, int], name="numbers", key=KEY)
     producer: Producer[Any] = builder.require_ticket(validator).with_buffer_size(300).build()
@@ -49,7 +49,7 @@ async def produce(node: Network, staff: Es256SigningKey, guests: Es256SigningKey
         say(node.peer.short, sent)
 
 
-async def consume(node: Network, issuer: Es256SigningKey, *, is_slow: bool) -> None:
+async def consume(node: Network, issuer: SigningKey, *, is_slow: bool) -> None:
     node.discovery().add_ticket(JwtTicketBuilder(issuer).expires_in(3600).build(node.peer))
     builder = node.streams().consumer(tuple[str, int], name="numbers", key=KEY)
     consumer = (
@@ -75,7 +75,7 @@ async def consume(node: Network, issuer: Es256SigningKey, *, is_slow: bool) -> N
 
 
 async def main(role: str, address: str, data_dir: str, keys: str) -> None:
-    staff, guests = (Es256SigningKey.from_file(Path(keys, it)) for it in ("staff", "guests"))
+    staff, guests = (load_signing_key(Path(keys, it)) for it in ("staff", "guests"))
     async with Network("streams", bootstrap=[address], data_dir=data_dir) as node:
         if role == "producer":
             await produce(node, staff, guests)

@@ -17,8 +17,6 @@ PLAIN = Jwt.with_key(HS)
 
 KEYS = {
     "hs": HS,
-    "hs named": Hs256(HS.reveal(), kid="a"),
-    "hs with another kid": Hs256(HS.reveal(), kid="b"),
     "es": ES.verifying_key(),
     "ed": ED.verifying_key(),
     # The bytes of a public key, used as an HMAC secret.
@@ -136,7 +134,6 @@ COLLIDING: dict[str, tuple[Jwt, Jwt]] = {
     "a fraction of a second": (PLAIN.max_age(1.5), PLAIN.max_age(1)),
     "a set, and its keys": (Jwt.key_set("a", HS), PLAIN),
     "a set, and a set of another name": (Jwt.key_set("a", HS), Jwt.key_set("b", HS)),
-    "a key with and without a kid": (PLAIN, Jwt.with_key(Hs256(HS.reveal(), kid="a"))),
     "32 bytes as a secret, and as a public key": (
         Jwt.with_key(KEYS["hs of ed"]),
         Jwt.with_key(KEYS["ed"]),
@@ -170,6 +167,6 @@ def test_signatures_are_pinned() -> None:
 
 
 PINNED = (
-    "9bb6bcb38b7e32456342f04f5d21c34e0797468564d69f1a3cdd1dfc777331ef",
-    "dbaa694afe43930c5de3db01c324619f1968d1ba69744957b4c53a2fa07bc8f0",
+    "525d753924d7aaeb09a989362027a19a490056bee2ceef0d5dca0366be9422c3",
+    "78f1fb1eb727d8cbd4f0969ca4362deb3e2b53c63cc8ef8f1b06f9168afd738e",
 )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
@@ -25,7 +24,6 @@ from mosaik.tickets.keys.base import (
     Key,
     SigningKey,
     VerifyingKey,
-    parse_jwk,
     parse_pem,
 )
 
@@ -49,13 +47,12 @@ class HsKey(VerifyingKey, SigningKey):
     """
 
     __slots__ = ()
-    kty, _form = "oct", "a secret"
-    _invalid_jwk = "'k' of the JWK is missing or is not base64url"
+    _form = "a secret"
 
     @classmethod
-    def random(cls, *, kid: str | None = None) -> Self:
+    def random(cls) -> Self:
         """Generate a key from the operating system's random source."""
-        return cls(os.urandom(cls._size), kid=kid)
+        return cls(os.urandom(cls._size))
 
     def verifying_key(self) -> Self:
         """Return this key, which also verifies."""
@@ -63,18 +60,13 @@ class HsKey(VerifyingKey, SigningKey):
 
     def to_pem(self) -> NoReturn:
         """Raise `ConfigError`, because HMAC keys have no PEM form."""
-        raise ConfigError(f"{type(self).__name__} has no PEM form; store it as a JWK")
+        raise ConfigError(
+            f"{type(self).__name__} has no PEM form; store reveal().hex(), and load it with hex()"
+        )
 
     @classmethod
     def _decode(cls, raw: bytes) -> bytes:
         return raw
-
-    @classmethod
-    def _raw_from_pem(cls, text: str | bytes) -> NoReturn:
-        raise ConfigError(
-            f"{cls.__name__} has no PEM form; store it as a JWK: "
-            f'{{"kty": "oct", "alg": "{cls.algorithm}", "k": the secret in base64url}}'
-        )
 
     @classmethod
     def _encode(cls, material: bytes) -> bytes:
@@ -115,8 +107,7 @@ class PublicKey(VerifyingKey):
     """The public half of an ECDSA or Ed25519 key pair."""
 
     __slots__ = ()
-    kty, _form = "EC", "a compressed SEC1 point"
-    _invalid_jwk = "the JWK's public key is not a point of its curve"
+    _form = "a compressed SEC1 point"
 
     def to_bytes(self) -> bytes:
         """Return the key in raw form."""
@@ -144,7 +135,7 @@ class PublicKey(VerifyingKey):
         return self.to_bytes()
 
     def __reduce__(self) -> Any:
-        return partial(type(self), kid=self.kid), (self.to_bytes(),)
+        return type(self), (self.to_bytes(),)
 
 
 V = TypeVar("V", bound=PublicKey)
@@ -154,20 +145,19 @@ class PrivateKey(SigningKey, Generic[V]):
     """The private half of a key pair whose public half has type `V`."""
 
     __slots__ = ()
-    kty, _form = "EC", "a private key"
-    _invalid_jwk = "the JWK is incomplete or malformed, or d does not belong to its public key"
+    _form = "a private key"
     _verifying_class: type[V]
 
     @classmethod
-    def random(cls, *, kid: str | None = None) -> Self:
+    def random(cls) -> Self:
         """Generate a key from the operating system's random source."""
         curve = CURVES.get(cls.crv)
         material = Ed25519PrivateKey.generate() if curve is None else ec.generate_private_key(curve)
-        return cls(cls._encode(material), kid=kid)
+        return cls(cls._encode(material))
 
     def verifying_key(self) -> V:
-        """Return the public half, with the same `kid`."""
-        return self._verifying_class(self._fingerprint_input(), kid=self.kid)
+        """Return the public half."""
+        return self._verifying_class(self._fingerprint_input())
 
     def to_pem(self) -> str:
         """Return the secret key as unencrypted PKCS 8 PEM."""
@@ -249,7 +239,7 @@ class EdDsa(PublicKey):
     """
 
     __slots__ = ()
-    algorithm, kty, crv = "EdDSA", "OKP", "Ed25519"
+    algorithm, crv = "EdDSA", "Ed25519"
     _size, _form = 32, "a public key"
 
     @classmethod
@@ -268,20 +258,19 @@ class EdDsaSigningKey(PrivateKey[EdDsa]):
     """The signing key for `EdDsa`: any 32 bytes that are not all zero."""
 
     __slots__ = ()
-    algorithm, kty, crv = "EdDSA", "OKP", "Ed25519"
+    algorithm, crv = "EdDSA", "Ed25519"
     _size = 32
     _verifying_class = EdDsa
 
 
 K = TypeVar("K", bound=Key)
 
-_HMAC: Final = (Hs256, Hs384, Hs512)
-_VERIFYING: Final = (*_HMAC, Es256, Es384, Es512, EdDsa)
-_SIGNING: Final = (*_HMAC, Es256SigningKey, Es384SigningKey, Es512SigningKey, EdDsaSigningKey)
+_VERIFYING: Final = (Es256, Es384, Es512, EdDsa)
+_SIGNING: Final = (Es256SigningKey, Es384SigningKey, Es512SigningKey, EdDsaSigningKey)
 
 
 def load_verifying_key(path: str | Path, *, allow_group_access: bool | None = None) -> VerifyingKey:
-    """Read a verifying key of any supported algorithm from a PEM or JWK file. This call blocks.
+    """Read a verifying key for ECDSA or Ed25519 from a PEM file. This call blocks.
 
     Args:
         path: The file.
@@ -289,20 +278,16 @@ def load_verifying_key(path: str | Path, *, allow_group_access: bool | None = No
             `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
 
     Raises:
-        ConfigError: The file is unreadable or holds no supported key; other users can read a secret
-            key or modify a public one; or the file holds the private half of a key pair, which a
-            verifying node should not have.
+        ConfigError: The file is unreadable or holds no supported key; other users can modify it;
+            or it holds the private half of a key pair, which a verifying node should not have.
     """
     return _load(path, _VERIFYING, allow_group_access)
 
 
 def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None) -> SigningKey:
-    """Read a signing key of any supported algorithm from a PEM or JWK file. This call blocks.
+    """Read a signing key for ECDSA or Ed25519 from a PEM file. This call blocks.
 
-    Args:
-        path: The file.
-        allow_group_access: Accept a file that its group can access. None takes the value from
-            `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
+    The arguments are those of `load_verifying_key`.
 
     Raises:
         ConfigError: The file is unreadable, holds no supported signing key, or is readable by other
@@ -313,21 +298,17 @@ def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None
 
 def _load(path: str | Path, classes: tuple[type[K], ...], allow_group_access: bool | None) -> K:
     file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
-    name, content = f"the {FILE_KIND} file {path}", file.content.strip()
-    if content.startswith(b"{"):
-        members = parse_jwk(name, content)
-        kind = members.get("alg" if members.get("kty") == "oct" else "crv")
-        is_secret = bool({"k", "d"} & members.keys())
-    else:
-        _, kind, is_secret = parse_pem(name, content)
+    name = f"the {FILE_KIND} file {path}"
+    _, curve, is_secret = parse_pem(name, file.content)
     if is_secret:  # report an exposed secret even if the key is unusable here
         file.require_private()
     else:
         file.require_trusted()
     for key_class in classes:
-        if kind == (key_class.crv or key_class.algorithm):
-            return key_class.from_content(path, content)
-    raise ConfigError(
-        f"{name} holds an unsupported type of key; use {', '.join(c.algorithm for c in classes)}. "
-        "A JWK must state kty and either crv or, for HMAC, alg"
-    )
+        if curve == key_class.crv:
+            try:
+                return key_class.pem(file.content)
+            except ConfigError as error:
+                raise ConfigError(f"{name}: {error}") from None
+    supported = ", ".join(each.algorithm for each in classes)
+    raise ConfigError(f"{name} holds an unsupported type of key; use {supported}")
