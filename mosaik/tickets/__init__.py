@@ -28,7 +28,6 @@ from mosaik.tickets.keys.algorithms import (
     load_verifying_key,
 )
 from mosaik.tickets.keys.base import SigningKey, VerifyingKey
-from mosaik.tickets.keys.keyset import KeySet
 from mosaik.tickets.validator import ChangingValidator, TicketValidator
 
 __all__ = [
@@ -48,7 +47,6 @@ __all__ = [
     "InvalidTicket",
     "Jwt",
     "JwtTicketBuilder",
-    "KeySet",
     "SigningKey",
     "Ticket",
     "TicketValidator",

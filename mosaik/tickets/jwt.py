@@ -27,7 +27,6 @@ Times are compared with the node's clock, which is passed to `validate`. The def
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 import msgspec
@@ -78,23 +77,23 @@ class Jwt:
     from reusing a ticket: by default it must equal the id of the presenting peer.
     """
 
-    __slots__ = ("_keys", "_policy", "_sets", "signature")
+    __slots__ = ("_keys", "_policy", "_set", "signature")
 
     #: The class of tickets that this validator checks.
     class_: Digest = JWT_CLASS
 
     def __init__(
-        self, keys: tuple[VerifyingKey, ...], sets: tuple[KeySet, ...], policy: ClaimsPolicy
+        self, keys: tuple[VerifyingKey, ...], key_set: KeySet | None, policy: ClaimsPolicy
     ) -> None:
         """Initialize a validator. Internal: use `with_key` or `key_set`."""
         require_pyjwt()
         if len(keys) > MAX_KEYS:
             raise ConfigError(f"a validator has at most {MAX_KEYS} keys; remove old ones")
         self._keys = keys
-        self._sets = sets
+        self._set = key_set
         self._policy = policy
         pinned = sorted((k.algorithm, bytes(k.fingerprint)) for k in keys)
-        named = sorted(key_set.name for key_set in sets)
+        named = [] if key_set is None else [key_set.name]
         fields = (pinned, named, policy.signature_fields())
         self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, msgspec.msgpack.encode(fields))
         """A hash of the configuration, which enters the group id.
@@ -105,19 +104,28 @@ class Jwt:
     # -- keys ---------------------------------------------------------------------------------------
 
     @_constructor
-    def with_key(cls, key: VerifyingKey | KeySet) -> Self:
-        """Create a validator that accepts tokens signed by a key, or by any key of a set.
+    def with_key(cls, key: VerifyingKey) -> Self:
+        """Create a validator that accepts tokens signed by a key.
 
         Raises:
-            ConfigError: `key` is not a verifying key or a key set, or PyJWT is not installed.
+            ConfigError: `key` is not a verifying key, or PyJWT is not installed.
         """
-        return cls((), (), ClaimsPolicy()).add_key(key)
+        return cls((), None, ClaimsPolicy()).add_key(key)
 
     @_constructor
     def key_set(cls, name: str, *keys: VerifyingKey) -> Self:
         """Create a validator whose keys can be rotated without changing the group id.
 
-        Call `replace_keys` on every node to rotate them. `KeySet` describes the procedure.
+        Only the name enters the group id. To rotate the keys, complete each of these steps **on
+        every node** before starting the next:
+
+        1. Call `replace_keys(old, new)`, so that both keys are accepted.
+        2. Give every peer a ticket signed with the new key.
+        3. Call `replace_keys(new)`. Tickets signed with the old key are now rejected, and the bonds
+           that depend on them are closed.
+
+        A node that misses step 1 rejects the new tickets. A node that misses step 3 keeps accepting the
+        old ones. In both cases the nodes disagree about whom to admit, but not about the group id.
 
         Args:
             name: The name of the set. It enters the group id, so it must be the same on every node.
@@ -126,53 +134,42 @@ class Jwt:
         Raises:
             ConfigError: The name or the keys are invalid, or PyJWT is not installed.
         """
-        return cls.with_key(KeySet(name, *keys))
+        return cls((), KeySet(name, *keys), ClaimsPolicy())
 
-    def add_key(self, key: VerifyingKey | KeySet) -> Self:
-        """Also accept tokens signed by a key, or by any key of a set.
+    def add_key(self, key: VerifyingKey) -> Self:
+        """Also accept tokens signed by a key.
 
         A single key is part of the signature, and therefore of the group id. Use `key_set` for a
         group that must survive key rotation.
 
         Raises:
-            ConfigError: `key` is not a verifying key, the validator has 16 keys already, or it has
-                a different set of the same name.
+            ConfigError: `key` is not a verifying key, or the validator has 16 keys already.
         """
-        if isinstance(key, KeySet):
-            if key in self._sets:
-                return self
-            if any(known.name == key.name for known in self._sets):
-                raise ConfigError(f"there are two key sets with the name {key.name!r}")
-            return type(self)(self._keys, (*self._sets, key), self._policy)
         if check_verifying_key(key) in self._keys:
             return self
-        return type(self)((*self._keys, key), self._sets, self._policy)
+        return type(self)((*self._keys, key), self._set, self._policy)
 
     def replace_keys(self, *keys: VerifyingKey) -> None:
-        """Replace the keys of the key set, for every validator that shares the set.
+        """Replace the keys that `key_set` was given, also in the validators derived from its result.
+
+        Call this on the event loop's thread, because groups revalidate their peers' tickets
+        immediately.
 
         Raises:
-            ConfigError: The validator does not have exactly one key set, or the keys are invalid.
+            ConfigError: The validator has no key set, or the keys are invalid. Nothing is changed.
         """
-        if len(self._sets) != 1:
-            raise ConfigError(
-                f"this validator has {len(self._sets)} key sets, and replace_keys() needs "
-                "exactly one; create the validator with key_set(), or call "
-                "KeySet.replace_keys()"
-            )
-        self._sets[0].replace_keys(*keys)
+        if self._set is None:
+            raise ConfigError("this validator has no key set; create it with Jwt.key_set()")
+        self._set.replace_keys(*keys)
 
     @property
     def keys(self) -> tuple[VerifyingKey, ...]:
-        """All currently accepted keys, including those in key sets."""
-        return (*self._keys, *(key for keys in self._sets for key in keys.keys))
+        """All currently accepted keys, including those of the key set."""
+        return self._keys if self._set is None else (*self._keys, *self._set.keys)
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         """Call `changed` after each key rotation. Return a function that unsubscribes."""
-        subscriptions = ExitStack()
-        for keys in self._sets:
-            subscriptions.callback(keys.watch(changed))
-        return subscriptions.close
+        return (lambda: None) if self._set is None else self._set.watch(changed)
 
     # -- rules --------------------------------------------------------------------------------------
 
@@ -283,7 +280,7 @@ class Jwt:
         return self._with(leeway=_duration("leeway", duration, most=_MAX_LEEWAY))
 
     def _with(self, **changes: Any) -> Self:
-        return type(self)(self._keys, self._sets, msgspec.structs.replace(self._policy, **changes))
+        return type(self)(self._keys, self._set, msgspec.structs.replace(self._policy, **changes))
 
     # -- validation --------------------------------------------------------------------------------
 
@@ -323,7 +320,7 @@ class Jwt:
         )
 
     def __repr__(self) -> str:
-        parts = map(repr, (*self._keys, *self._sets))
+        parts = map(repr, self._keys if self._set is None else (*self._keys, self._set))
         return f"Jwt({', '.join((*parts, *self._policy.describe()))})"
 
 

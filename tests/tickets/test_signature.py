@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.tickets import Hs256, Jwt, KeySet
+from mosaik.tickets import Hs256, Jwt
 from tests.tickets.forge import ED, ES, HS
 
 PLAIN = Jwt.with_key(HS)
@@ -22,7 +22,6 @@ KEYS = {
     # The bytes of a public key, used as an HMAC secret.
     "hs of ed": Hs256(ED.verifying_key().to_bytes()),
 }
-SETS = {name: KeySet(name, HS) for name in ("a", "b", "a,b", "hs256")}
 NAMES = st.sets(st.sampled_from(["", "a", "b", "a,b", "b,a", "ab", "a\0b"]), max_size=3)
 JSON: dict[str, Any] = {
     "one": 1,
@@ -38,7 +37,7 @@ DURATIONS = st.sampled_from([None, 0, 1, 60])
 CONFIG = st.fixed_dictionaries(
     {
         "keys": st.sets(st.sampled_from(sorted(KEYS)), min_size=1, max_size=3),
-        "sets": st.sets(st.sampled_from(sorted(SETS)), max_size=2),
+        "set": st.sampled_from([None, "a", "b", "a,b", "hs256"]),
         "issuers": NAMES,
         "audiences": NAMES,
         "types": NAMES,
@@ -58,7 +57,6 @@ def build(config: dict[str, Any], seed: int = 0) -> Jwt:
     """Build the configured validator, calling its methods in an order chosen by `seed`."""
     first, *others = sorted(config["keys"])
     steps: list[Callable[[Jwt], Jwt]] = [lambda v, k=KEYS[key]: v.add_key(k) for key in others]  # type: ignore[misc]  # each its own
-    steps += [lambda v, s=SETS[name]: v.add_key(s) for name in config["sets"]]  # type: ignore[misc]  # as above
     steps += [lambda v, i=i: v.allow_issuer(i) for i in config["issuers"]]  # type: ignore[misc]  # as above
     steps += [lambda v, a=a: v.allow_audience(a) for a in config["audiences"]]  # type: ignore[misc]  # as above
     steps += [lambda v, t=t: v.allow_type(t) for t in config["types"]]  # type: ignore[misc]  # as above
@@ -76,6 +74,8 @@ def build(config: dict[str, Any], seed: int = 0) -> Jwt:
     rng = random.Random(seed)
     rng.shuffle(steps)
     validator = Jwt.with_key(KEYS[first])
+    if config["set"] is not None:
+        validator = Jwt.key_set(config["set"], HS).add_key(KEYS[first])
     # repeating the calls must have no effect
     for step in steps + steps[: rng.randrange(2) * len(steps)]:
         validator = step(validator)

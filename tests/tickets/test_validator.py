@@ -13,7 +13,7 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
-from mosaik.tickets import Expiration, Jwt, KeySet, Ticket, TicketValidator, validator
+from mosaik.tickets import Expiration, Jwt, Ticket, TicketValidator, validator
 from mosaik.tickets.validator import ticket_expiration, valid_until, watch_validators
 from tests.tickets.forge import ED, HS, NOW, entry
 
@@ -203,11 +203,13 @@ def test_validator_protocol_is_runtime_checkable() -> None:
 
 def test_watch_subscribes_to_every_changing_validator() -> None:
     calls: list[int] = []
-    keys, more = KeySet("a", HS), KeySet("b", HS)
+    keys, more = Jwt.key_set("a", HS), Jwt.key_set("b", HS)
     validators: list[TicketValidator] = [
         Numbers(),
-        Jwt.with_key(keys).add_key(more),
-        Jwt.with_key(more),
+        keys,
+        more,
+        more.allow_issuer("a"),
+        Jwt.with_key(HS),
     ]
     unwatch = watch_validators(validators, lambda: calls.append(1))
     keys.replace_keys(ED.verifying_key())

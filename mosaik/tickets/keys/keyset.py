@@ -4,42 +4,21 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, Final, NoReturn, Self
+from typing import Any, Final
 
 from mosaik.errors import ConfigError
 from mosaik.tickets.keys.base import SigningKey, VerifyingKey
 
 log = logging.getLogger("mosaik.tickets")
 
-#: Maximum keys in a set, and in a validator outside its sets. Each may be tried on every ticket.
+#: Maximum keys in a set, and in a validator outside its set. Each may be tried on every ticket.
 MAX_KEYS: Final = 16
 
 
 class KeySet:
-    """A set of verifying keys whose name stays the same when the keys are rotated.
+    """The keys of `Jwt.key_set`, which the validators that derive from its result share."""
 
-    A key that is added to a validator directly is part of the group id, so replacing it creates a
-    different group. A key set contributes only its name. To rotate keys, complete each of these
-    steps **on every node** before starting the next:
-
-    1. Call `replace_keys(old, new)`, so that both keys are accepted.
-    2. Give every peer a ticket signed with the new key.
-    3. Call `replace_keys(new)`. Tickets signed with the old key are now rejected, and the bonds
-       that depend on them are closed.
-
-    A node that misses step 1 rejects the new tickets. A node that misses step 3 keeps accepting the
-    old ones. In both cases the nodes disagree about whom to admit, but not about the group id.
-
-    Args:
-        name: The name that enters validator signatures. It must be the same on every node.
-        keys: The initial keys, 1 to 16.
-
-    Raises:
-        ConfigError: The name is empty, the number of keys is out of range, or a key is not a
-            verifying key.
-    """
-
-    __slots__ = ("_keys", "_watchers", "name")
+    __slots__ = ("_watchers", "keys", "name")
 
     def __init__(self, name: str, *keys: VerifyingKey) -> None:
         untyped: Any = name
@@ -48,27 +27,13 @@ class KeySet:
                 f"a key set's name must be a non-empty printable string, not {untyped!r}"
             )
         self.name: Final = name
-        self._keys = _checked(name, keys)
+        self.keys = _checked(name, keys)
         self._watchers: dict[object, Callable[[], None]] = {}
 
-    @property
-    def keys(self) -> tuple[VerifyingKey, ...]:
-        """The current keys."""
-        return self._keys
-
     def replace_keys(self, *keys: VerifyingKey) -> None:
-        """Replace all keys of the set.
-
-        Call this on the event loop's thread, because groups revalidate their peers' tickets
-        immediately.
-
-        Raises:
-            ConfigError: There are not 1 to 16 keys, or one is not a verifying key. The set is
-                unchanged.
-        """
-        before = self._keys
-        self._keys = _checked(self.name, keys)
-        if set(before) == set(self._keys):
+        before = self.keys
+        self.keys = _checked(self.name, keys)
+        if set(before) == set(self.keys):
             return
         for changed in list(self._watchers.values()):
             try:
@@ -87,17 +52,8 @@ class KeySet:
 
         return unwatch
 
-    def __copy__(self) -> Self:
-        return self
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
-        return self  # a copy would miss later rotations
-
-    def __reduce__(self) -> NoReturn:
-        raise TypeError("a KeySet is not pickled, because the copy would miss later rotations")
-
     def __repr__(self) -> str:
-        return f"KeySet({self.name!r}, {', '.join(map(repr, self._keys))})"
+        return f"KeySet({self.name!r}, {', '.join(map(repr, self.keys))})"
 
 
 def check_verifying_key(key: Any) -> VerifyingKey:

@@ -1,4 +1,4 @@
-"""Key rotation with `KeySet`, which leaves the group id unchanged."""
+"""Key rotation with `Jwt.key_set`, which leaves the group id unchanged."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ import pytest
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.groups import ConsensusConfig, GroupConfig, GroupKey
 from mosaik.machines import Counter
-from mosaik.tickets import ChangingValidator, Hs256, Jwt, KeySet
+from mosaik.tickets import ChangingValidator, Hs256, Jwt
+from mosaik.tickets.keys.keyset import KeySet
 from tests.tickets.forge import ED, ES, HS, NOW, entry, forged
 
 
@@ -54,16 +55,15 @@ def test_key_outside_set_is_part_of_group_id() -> None:
 
 
 def test_rotation_affects_all_validators_sharing_the_set() -> None:
-    keys = KeySet("issuers", HS)
-    one = Jwt.with_key(keys).allow_issuer("issuer")
-    two = Jwt.with_key(ED.verifying_key()).add_key(keys)
+    keys = Jwt.key_set("issuers", HS)
+    one = keys.allow_issuer("issuer")
+    two = keys.add_key(ED.verifying_key())
     keys.replace_keys(ES.verifying_key())
     assert accepts(one, ES)
     assert accepts(two, ES)
     assert accepts(two, ED)
     assert not accepts(one, HS)
     assert copy.deepcopy(keys) is copy.copy(keys) is keys
-    assert two.add_key(keys) is two
 
 
 def test_watcher_is_called_once_per_rotation() -> None:
@@ -118,19 +118,14 @@ def test_invalid_rotation_leaves_keys_unchanged() -> None:
             KeySet(name, HS)
 
 
-def test_replace_keys_requires_exactly_one_set() -> None:
-    with pytest.raises(ConfigError, match="has 0 key sets"):
+def test_replace_keys_requires_a_key_set() -> None:
+    with pytest.raises(ConfigError, match="has no key set"):
         Jwt.with_key(HS).replace_keys(HS)
-    two = Jwt.key_set("a", HS).add_key(KeySet("b", HS))
-    with pytest.raises(ConfigError, match="has 2 key sets"):
-        two.replace_keys(HS)
-    with pytest.raises(ConfigError, match="two key sets with the name 'a'"):
-        two.add_key(KeySet("a", ES.verifying_key()))
 
 
 def test_key_set_hides_secrets_and_is_not_pickled() -> None:
-    keys = KeySet("issuers", HS)
-    assert repr(keys) == f"KeySet('issuers', {HS!r})"
+    keys = Jwt.key_set("issuers", HS)
+    assert repr(keys) == f"Jwt(KeySet('issuers', {HS!r}))"
     assert HS.reveal().hex()[:8] not in repr(keys)
     with pytest.raises(TypeError, match="not pickled"):
         pickle.dumps(keys)
