@@ -79,7 +79,7 @@ _COMMANDS: Final = {
         "mosaik.cli.cluster.stream:stream", "List streams and print their items."
     ),
     "ticket": LazyCommand(
-        "mosaik.cli.ticket:ticket", "Issue, inspect and verify tickets (node credentials)."
+        "mosaik.cli.ticket:ticket", "Issue and verify tickets (node credentials)."
     ),
     "upgrade": LazyCommand(
         "mosaik.cli.cluster.administration:upgrade", "Put a new state machine version in force."

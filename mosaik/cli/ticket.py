@@ -1,4 +1,4 @@
-"""``mosaik ticket``: issue, inspect and verify tickets, which are JSON Web Tokens."""
+"""``mosaik ticket``: issue and verify tickets, which are JSON Web Tokens."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from typing import Any
 import click
 
 from mosaik.cli.options import group_access_option, json_option, parse_duration
-from mosaik.cli.output import format_fields, printable
+from mosaik.cli.output import printable
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion
 from mosaik.tickets import Jwt, JwtTicketBuilder, load_signing_key, load_verifying_key
-from mosaik.tickets.token import MAX_TOKEN, JwtClaims, JwtHeader
+from mosaik.tickets.token import MAX_TOKEN
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 
@@ -34,7 +34,7 @@ def _parse_peer(_: click.Context, __: click.Parameter, value: str) -> PeerId:
 
 @click.group()
 def ticket() -> None:
-    """Issue, inspect and verify tickets.
+    """Issue and verify tickets.
 
     A ticket is a signed JSON Web Token. A node presents it to join a group that requires one.
     """
@@ -80,31 +80,6 @@ def issue(
             raise click.UsageError(f"--claim takes NAME=VALUE, not {claim!r}")
         builder = builder.claim(name, _json_or_text(value))
     click.echo(builder.build(peer).data.decode())
-
-
-@ticket.command()
-@click.argument("token")
-@json_option
-def inspect(token: str, as_json: bool) -> None:
-    """Show the claims of TOKEN without verifying them.
-
-    Pass - to read the token from standard input.
-    """
-    header, claims = _parse_token(token)
-    standard = {"alg": header.alg, "kid": header.kid, "typ": header.typ}
-    standard |= {name: getattr(claims, name) for name in ("iss", "sub", "aud", "jti")}
-    fields: dict[str, Any] = {name: value for name, value in standard.items() if value is not None}
-    times = {
-        name: at for name in ("iat", "nbf", "exp") if (at := getattr(claims, name)) is not None
-    }
-    if as_json:
-        click.echo(json.dumps({**fields, **times, **claims.private}, indent=2))
-        return
-    rows = [(name, printable(str(value))) for name, value in fields.items()]
-    rows += [(name, _format_time(at)) for name, at in times.items()]
-    rows += [(printable(name), printable(json.dumps(v))) for name, v in claims.private.items()]
-    click.echo("claims (not verified):")
-    click.echo("\n".join(format_fields(rows)))
 
 
 @ticket.command()
@@ -177,14 +152,6 @@ def _read_token(token: str) -> bytes:
         )
     text = sys.stdin.read(MAX_TOKEN + 2) if token == "-" else token  # noqa: S105 - no password
     return text.strip().encode()
-
-
-def _parse_token(token: str) -> tuple[JwtHeader, JwtClaims]:
-    try:
-        header, payload = JwtHeader.parse(_read_token(token))
-        return header, JwtClaims.parse(payload)
-    except InvalidTicket as error:
-        raise ConfigError(f"cannot parse the ticket: {error.reason}") from error
 
 
 def _json_or_text(value: str) -> Any:

@@ -6,6 +6,7 @@ import io
 import json
 from pathlib import Path
 
+import jwt
 import pytest
 
 from mosaik.cli import main
@@ -24,9 +25,7 @@ def run_cli(capsys: Capsys, *arguments: str, status: int = 0) -> str:
 
 
 @pytest.mark.parametrize("kind", ["eddsa", "es256", "es384", "es512"])
-def test_issued_ticket_can_be_inspected_and_verified(
-    kind: str, tmp_path: Path, capsys: Capsys
-) -> None:
+def test_issued_ticket_can_be_verified(kind: str, tmp_path: Path, capsys: Capsys) -> None:
     signing, public = str(tmp_path / "signing"), str(tmp_path / "public")
     run_cli(capsys, "key", "generate", signing, "--kind", kind, "--public", public)
     assert (tmp_path / "signing").stat().st_mode & 0o777 == 0o600
@@ -34,10 +33,9 @@ def test_issued_ticket_can_be_inspected_and_verified(
         capsys, "ticket", "issue", "--key", signing, "--peer", PEER, "--issuer", "me",
         "--expires-in", "6h", "--claim", "role=reader", "--claim", "level=3",
     ).strip()  # fmt: skip
-    shown = json.loads(run_cli(capsys, "ticket", "inspect", token, "--json"))
+    shown = jwt.decode(token, options={"verify_signature": False})
     assert (shown["iss"], shown["sub"], shown["role"], shown["level"]) == ("me", PEER, "reader", 3)
     assert shown["exp"] - shown["iat"] == 6 * 3600
-    assert "not verified" in run_cli(capsys, "ticket", "inspect", token)
     judge = ["ticket", "verify", token, "--key", public]
     assert run_cli(capsys, *judge, "--peer", PEER, "--issuer", "me").startswith("valid until 2")
     assert "rejected" in run_cli(capsys, *judge, "--peer", OTHER, status=1)
@@ -86,13 +84,12 @@ def test_invalid_arguments_are_explained(
     assert "no public key" in run_cli(
         capsys, "key", "generate", path, "--public", path + "2", status=2
     )
-    run_cli(capsys, "key", "generate", path, "--kind", "eddsa")
+    run_cli(capsys, "key", "generate", path, "--kind", "eddsa", "--public", path + ".pub")
+    verify = ["ticket", "verify", "--key", path + ".pub", "--peer", PEER]
     issue = ["ticket", "issue", "--key", path, "--peer"]
     assert "64 hex digits" in run_cli(capsys, *issue, "invalid", status=2)
     assert "90s, 15m, 6h or 30d" in run_cli(capsys, *issue, PEER, "--expires-in", "soon", status=2)
     assert "NAME=VALUE" in run_cli(capsys, *issue, PEER, "--claim", "x", status=2)
     monkeypatch.setattr("sys.stdin", io.StringIO("no.token"))
-    assert "cannot parse the ticket" in run_cli(capsys, "ticket", "inspect", "-", status=1)
-    assert "is a file; pass the token itself" in run_cli(
-        capsys, "ticket", "inspect", path, status=1
-    )
+    assert "rejected: malformed token" in run_cli(capsys, *verify, "-", status=1)
+    assert "is a file; pass the token itself" in run_cli(capsys, *verify, path, status=1)
