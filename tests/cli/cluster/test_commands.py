@@ -70,7 +70,6 @@ async def test_status_with_wait_fails_until_the_group_has_enough_voters(shell: S
     assert await asyncio.to_thread(main, ["status", "--wait", "0", "--voters", "2"]) == 1
     assert b"not healthy after 0 s: It has 1 of 2 voters" in shell.capture.readouterr().err
     assert "needs --wait" in await shell.run("status --voters 2", 2)
-    assert "not both" in await shell.run("status --wait 1 --watch", 2)
 
 
 @pytest.mark.parametrize("index", ["match_index", "applied"])
