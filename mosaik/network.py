@@ -27,6 +27,7 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.transport import CloseReason, Identity, Link, TlsTransport, Transport
 from mosaik.transport.address import HostPort
+from mosaik.transport.identity import read_key_file
 
 if TYPE_CHECKING:
     from mosaik.discovery.node_tickets import NodeTickets
@@ -494,14 +495,12 @@ class Network:
         if argument is None or isinstance(argument, SecretKey):
             secret = argument
         else:
-            secret = Identity.from_key_file(
-                argument, allow_group_access=self._allow_group_access
-            ).secret
+            secret = read_key_file(Path(argument), allow_group_access=self._allow_group_access)
         if self._directory is not None:
             return Identity.in_directory(
                 self._directory, secret=secret, allow_group_access=self._allow_group_access
             )
-        return Identity.ephemeral() if secret is None else Identity.from_secret(secret)
+        return Identity(secret or SecretKey.generate(), durable=secret is not None)
 
     def _tls(self, secret: SecretKey, network: Digest) -> Transport:
         return TlsTransport(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import string
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from mosaik._util.secret_file import KeyFile
@@ -20,7 +21,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 from mosaik.transport.address import HostPort
 from mosaik.transport.contract import Transport
-from mosaik.transport.identity import Identity
+from mosaik.transport.identity import read_key_file
 from mosaik.transport.tls import TlsTransport
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ def read_settings(config: Config) -> Settings:
         mdns=network.mdns,
         key=read_key_or_credential(group.key_file, shared),
         timeout=config.clients.timeout,
-        identity=Identity.from_key_file(path, allow_group_access=shared).secret if path else None,
+        identity=read_key_file(Path(path), allow_group_access=shared) if path else None,
         tickets=lambda: _read_ticket(group.ticket_file),
         validators=_configured_validators(config),
     )
@@ -85,7 +86,7 @@ def make_credentials(
     if identity is None:
         identity = SecretKey.from_bytes(os.urandom(32))  # The simulator seeds `urandom`.
     elif not isinstance(identity, SecretKey):
-        identity = Identity.from_key_file(identity).secret
+        identity = read_key_file(Path(identity))
     return Credentials(
         network=name if isinstance(name, Digest) else Digest(name),
         secret=identity,

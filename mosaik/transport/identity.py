@@ -29,8 +29,7 @@ _MAX_FILE: Final = 64 * 1024
 class Identity:
     """A node's secret key and, optionally, its locked data directory.
 
-    Create one with `ephemeral`, `from_secret`, `from_key_file` or `in_directory`. Call `close` when
-    the node stops.
+    `Network` creates it. If you call `in_directory` yourself, call `close` when the node stops.
 
     Attributes:
         secret: The node's secret key.
@@ -57,38 +56,6 @@ class Identity:
         return self.secret.peer
 
     @classmethod
-    def ephemeral(cls) -> Self:
-        """Generate an identity that is lost when the process exits."""
-        return cls(SecretKey.generate())
-
-    @classmethod
-    def from_secret(cls, secret: SecretKey | bytes) -> Self:
-        """Create an identity from a key that the caller stores and supplies again after a restart.
-
-        Raises:
-            ConfigError: The key does not have 32 bytes.
-        """
-        key = secret if isinstance(secret, SecretKey) else SecretKey.from_bytes(secret)
-        return cls(key, durable=True)
-
-    @classmethod
-    def from_key_file(
-        cls, path: str | os.PathLike[str], *, allow_group_access: bool | None = None
-    ) -> Self:
-        """Read the identity from an existing key file. This call blocks.
-
-        Args:
-            path: The key file.
-            allow_group_access: Accept a file that its group can access. None takes the value from
-                `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
-
-        Raises:
-            ConfigError: The file is missing, readable by other users, owned by another user, or
-                not a key.
-        """
-        return cls(read_key_file(Path(path), allow_group_access=allow_group_access), durable=True)
-
-    @classmethod
     def in_directory(
         cls,
         path: str | os.PathLike[str],
@@ -101,7 +68,8 @@ class Identity:
         Args:
             path: The data directory.
             secret: A key that is stored elsewhere. If given, no key file is read or written.
-            allow_group_access: See `from_key_file`.
+            allow_group_access: Accept a key file that its group can access. None takes the value from
+                `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
 
         Raises:
             ConfigError: The directory is in use or cannot be created, or its key file is corrupt

@@ -13,7 +13,7 @@ import pytest
 
 from mosaik.errors import ConfigError
 from mosaik.primitives.peer import SecretKey
-from mosaik.transport.identity import DirectoryLock, Identity, write_key_file
+from mosaik.transport.identity import DirectoryLock, Identity, read_key_file, write_key_file
 
 HOLD = """
 import sys
@@ -49,12 +49,6 @@ def test_key_and_directory_are_private_despite_umask(tmp_path: Path) -> None:
     identity.close()
 
 
-def test_ephemeral_identities_are_distinct() -> None:
-    assert Identity.ephemeral().peer != Identity.ephemeral().peer
-    assert not Identity.ephemeral().durable
-    assert Identity.from_secret(bytes(32)).peer == Identity.from_secret(bytes(32)).peer
-
-
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660])
 def test_key_readable_by_others_is_refused(tmp_path: Path, mode: int) -> None:
     Identity.in_directory(tmp_path).close()
@@ -62,7 +56,7 @@ def test_key_readable_by_others_is_refused(tmp_path: Path, mode: int) -> None:
     with pytest.raises(ConfigError, match=r"can be read by others.*chmod 600"):
         Identity.in_directory(tmp_path)
     with pytest.raises(ConfigError, match="can be read by others"):
-        Identity.from_key_file(tmp_path / "key")
+        read_key_file(tmp_path / "key")
     (tmp_path / "key").chmod(0o600)
     Identity.in_directory(tmp_path).close()  # the failed attempts released the lock
 
@@ -91,7 +85,7 @@ def test_key_file_is_never_overwritten(tmp_path: Path) -> None:
     write_key_file(tmp_path / "mine", secret)
     with pytest.raises(ConfigError, match="never overwritten"):
         write_key_file(tmp_path / "mine", SecretKey.generate())
-    assert Identity.from_key_file(tmp_path / "mine").peer == secret.peer
+    assert read_key_file(tmp_path / "mine").peer == secret.peer
     assert [p.name for p in tmp_path.iterdir()] == ["mine"]
 
 
@@ -111,7 +105,7 @@ def test_leftover_temporary_key_file_does_not_block_start(tmp_path: Path) -> Non
 
 def test_missing_key_file_raises_identity_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read: No such file"):
-        Identity.from_key_file(tmp_path / "none")
+        read_key_file(tmp_path / "none")
 
 
 def test_uncreatable_directory_raises_identity_error(tmp_path: Path) -> None:
