@@ -227,20 +227,7 @@ class EtcdSection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """All settings of a node.
-
-    Attributes:
-        network: The `[network]` section.
-        storage: The `[storage]` section.
-        snapshots: The `[snapshots]` section.
-        logging: The `[logging]` section.
-        group: The `[group]` section.
-        groups: The `[groups.NAME]` sections, by name.
-        consensus: The `[consensus]` section.
-        clients: The `[clients]` section.
-        monitoring: The `[monitoring]` section.
-        etcd: The `[etcd]` section.
-    """
+    """All settings of a node. Each attribute is the section of that name; `groups` is by NAME."""
 
     network: NetworkSection = NetworkSection()
     storage: StorageSection = StorageSection()

@@ -109,18 +109,13 @@ class Operator:
     * `Offline`: the group had no leader within the timeout. Nothing was changed.
     * `OutcomeUnknown`: the change was requested but not confirmed. Check `status` before repeating it.
 
+    The arguments are those of `Client`, except for these:
+
     Args:
-        name: The name or id of the members' network.
-        bootstrap: The `host:port` addresses of some members.
-        mdns: Also look for members by multicast DNS. They must set `mdns` too.
         key: The group key, or a `Credential` with the role "operator".
         group: The group's id, or a prefix of it in hex. Needed only if several groups have the key.
         timeout: How long to wait for a leader, and for a silent member, in seconds or as a
             ``timedelta``. A member that reports progress may take longer.
-        identity: The operator's key or key file, as for `Client`.
-        tickets: The tickets to present, as for `Client`.
-        validators: The validators that a member's tickets must satisfy.
-        transport: Creates the transport, as for `Network`. Defaults to TLS over TCP.
 
     Raises:
         ConfigError: An argument is invalid, or the key file cannot be used.

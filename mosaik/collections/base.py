@@ -93,6 +93,10 @@ class CollectionWhen:
 class Collection(Generic[S]):
     """The base class of all collection handles. Open one with ``writer`` or ``reader``.
 
+    Both take a started ``network``, a ``name`` that identifies the collection among those with its
+    key, the types of the elements, and the secret ``key`` with other `OpenOptions`. The keys of a
+    `Dict` and the values of a `Set` must be hashable by value.
+
     **Opening** returns at once, with an empty replica. Await ``when().online()`` before the first
     read. Nodes share a collection if they use the same name, key, types, tickets and consensus
     parameters. A writer's node may vote and lead. A reader's node is an observer, so readers need a

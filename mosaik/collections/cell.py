@@ -51,14 +51,7 @@ class Cell(CellReader[T]):
     def writer(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Cell[U]:
-        """Open the cell for reading and writing. See `Collection` for the rules and errors.
-
-        Args:
-            network: The node, which must be started.
-            name: The name that identifies the cell among the collections with this key.
-            value_type: The type of the value.
-            **options: The secret ``key`` and other `OpenOptions`.
-        """
+        """Open the cell for reading and writing. See `Collection` for the arguments and errors."""
         return Cell(network, name, value_type, options)
 
     @staticmethod
@@ -107,14 +100,7 @@ class Once(OnceReader[T]):
     def writer(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Once[U]:
-        """Open the variable for reading and writing. See `Collection` for the rules and errors.
-
-        Args:
-            network: The node, which must be started.
-            name: The name that identifies the variable among the collections with this key.
-            value_type: The type of the value.
-            **options: The secret ``key`` and other `OpenOptions`.
-        """
+        """Open the variable for reading and writing. See `Collection` for the arguments and errors."""
         return Once(network, name, value_type, options)
 
     @staticmethod

@@ -85,15 +85,7 @@ class Dict(DictReader[K, V]):
         value_type: TypeOf[V2],
         **options: Unpack[OpenOptions],
     ) -> Dict[K2, V2]:
-        """Open the map for reading and writing. See `Collection` for the rules and errors.
-
-        Args:
-            network: The node, which must be started.
-            name: The name that identifies the map among the collections with this key.
-            key_type: The type of the keys, which must be hashable by value.
-            value_type: The type of the values.
-            **options: The secret ``key`` and other `OpenOptions`.
-        """
+        """Open the map for reading and writing. See `Collection` for the arguments and errors."""
         return Dict(network, name, key_type, value_type, options)
 
     @staticmethod

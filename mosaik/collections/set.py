@@ -53,14 +53,7 @@ class Set(SetReader[T]):
     def writer(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Set[U]:
-        """Open the set for reading and writing. See `Collection` for the rules and errors.
-
-        Args:
-            network: The node, which must be started.
-            name: The name that identifies the set among the collections with this key.
-            value_type: The type of the values, which must be hashable by value.
-            **options: The secret ``key`` and other `OpenOptions`.
-        """
+        """Open the set for reading and writing. See `Collection` for the arguments and errors."""
         return Set(network, name, value_type, options)
 
     @staticmethod

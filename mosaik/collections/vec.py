@@ -88,14 +88,7 @@ class Vec(VecReader[T]):
     def writer(
         network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
     ) -> Vec[U]:
-        """Open the list for reading and writing. See `Collection` for the rules and errors.
-
-        Args:
-            network: The node, which must be started.
-            name: The name that identifies the list among the collections with this key.
-            value_type: The type of the values.
-            **options: The secret ``key`` and other `OpenOptions`.
-        """
+        """Open the list for reading and writing. See `Collection` for the arguments and errors."""
         return Vec(network, name, value_type, options)
 
     @staticmethod

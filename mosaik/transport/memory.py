@@ -211,11 +211,7 @@ class MemoryTransport:
         avoid: Container[PeerId] = (),
         timeout: float = 5.0,
     ) -> Link:
-        """Connect to the node at an address. See `Transport.dial`.
-
-        Raises:
-            DialError: No acceptable peer answered in time.
-        """
+        """Connect to the node at an address. See `Transport.dial`."""
         try:
             async with asyncio.timeout(timeout):
                 target = await self.hub.reach(self, address)

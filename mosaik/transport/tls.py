@@ -435,11 +435,7 @@ class TlsTransport:
         avoid: Container[PeerId] = (),
         timeout: float = 5.0,
     ) -> Link:
-        """Connect to the node at an address. See `Transport.dial`.
-
-        Raises:
-            DialError: No acceptable peer answered in time.
-        """
+        """Connect to the node at an address. See `Transport.dial`."""
         deadline = asyncio.get_running_loop().time() + timeout
         failures: dict[str, DialError] = {}
         hosts: list[HostPort] = []
