@@ -28,6 +28,7 @@ from mosaik.primitives.session_header import MAX_NAME
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport.address import HostPort
 from mosaik.transport.listener import Listener, listening_socket
+from mosaik.transport.tls import metered
 
 #: The most connections that are served. A further one is closed.
 MAX_CONNECTIONS: Final = 1024
@@ -49,11 +50,9 @@ class EtcdServer:
         self._advertise = settings.advertise
         self._is_wildcard = ip_address(listening.getsockname()[0]).is_unspecified
         self._hosts = [host, *(HostPort.parse(each).host for each in self._advertise)]
-        self._tls = tls
         #: TLS handshakes are work for clients that are not authenticated yet.
         self._handshakes = Budget(burst=0.5)
-        if tls is not None:
-            tls.sslobject_class = _metered_tls(self._handshakes)
+        self._tls = None if tls is None else metered(tls, self._handshakes)
         self._log = RateLimitedLog(log, interval=10.0)
         self._opening: dict[socket.socket, asyncio.Task[None]] = {}
         self._tasks = {asyncio.create_task(self.front.run(), name="mosaik etcd")}
@@ -181,15 +180,6 @@ def _common_name(certificate: dict[str, Any]) -> str:
         value for part in certificate["subject"] for kind, value in part if kind == "commonName"
     ]
     return names[0] if len(names) == 1 else ""
-
-
-def _metered_tls(budget: Budget) -> type[ssl.SSLObject]:
-    class Metered(ssl.SSLObject):
-        def do_handshake(self) -> None:
-            with budget.spending():
-                super().do_handshake()
-
-    return Metered
 
 
 def _load_tls(settings: EtcdSection) -> ssl.SSLContext | None:

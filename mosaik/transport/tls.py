@@ -180,7 +180,7 @@ class _Accepted(Connection):
             super().data_received(data)
 
 
-def _metered(context: SSLContext, budget: Budget) -> SSLContext:
+def metered(context: SSLContext, budget: Budget) -> SSLContext:
     """Charge a context's handshakes, whose cost depends on the key exchange that the peer picks."""
 
     class Metered(SSLObject):
@@ -270,7 +270,7 @@ class TlsTransport:
         """
         self._accept = accept
         self._server_context = server_context(self._secret)
-        self._stranger_context = _metered(server_context(self._secret), self._budget)
+        self._stranger_context = metered(server_context(self._secret), self._budget)
         if self._source is not None:
             # Fail early. Otherwise every dial would fail and the node would stay isolated.
             check_local_address(self._source[0])
