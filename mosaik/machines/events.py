@@ -17,8 +17,10 @@ So does a revision of an earlier cluster, because `EventHistory.start_at` contin
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import chain, groupby
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import accumulate, chain, groupby
 from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
@@ -140,22 +142,17 @@ class EventPage(msgspec.Struct, frozen=True, array_like=True):
         return replace(request, since=self.revision, skip=self.skip)
 
 
-class _Revision(msgspec.Struct, gc=False):
-    """The events of one revision, their bytes, and the number of events up to and including them."""
-
-    events: tuple[StoredEvent, ...]
-    size: int
-    total: int
-
-
 def _size_of(event: StoredEvent) -> int:
     size = len(event.key) + len(event.value or b"")
     return size if event.previous is None else size + len(event.previous.value)
 
 
-_events_of: Final = attrgetter("events")
-#: The revision, the beginning, the number of all events so far, and the number of those that are kept.
-_Header = tuple[int, int, int, int]
+_revision_of: Final = attrgetter("revision")
+#: Takes the place of a dropped event, until so many have gathered that the others are moved up.
+_DROPPED: Final[StoredEvent] = Event(0, "", None)
+_MAX_DROPPED: Final = 4096
+#: The revision, the beginning, and the number of events that are kept.
+_Header = tuple[int, int, int]
 _header_codec: Final[Codec[_Header]] = Codec(_Header)
 
 
@@ -202,9 +199,17 @@ class EventHistory:
 
     def _drop_all(self, revision: int) -> None:
         self.revision = self.compacted = revision
-        #: Unlike a deque, a dict finds a revision in the middle in constant time.
-        self._revisions: dict[int, _Revision] = {}
-        self._bytes = self._total = self._dropped = 0
+        #: The events from position `_start` on are kept. Unlike a deque, a list can be bisected.
+        self._events: list[StoredEvent] = []
+        self._start = 0
+        #: The cumulative size before each event, and after the last one.
+        self._offsets = array("q", [0])
+
+    def __getstate__(self) -> dict[str, object]:
+        """Leave out the dropped events, of which equal replicas may hold different numbers."""
+        start, base = self._start, self._offsets[self._start]
+        offsets = array("q", [each - base for each in self._offsets[start:]])
+        return {**vars(self), "_events": self._events[start:], "_start": 0, "_offsets": offsets}
 
     @property
     def revision_so_far(self) -> int:
@@ -213,39 +218,49 @@ class EventHistory:
 
     def append(self, key: str, value: bytes | None) -> int:
         """Add an event with a revision of its own, and return that."""
-        return self.publish((Event(self.revision + 1, key, value),), len(key) + len(value or b""))
+        self.publish([Event(self.revision + 1, key, value)], [len(key) + len(value or b"")])
+        return self.revision
 
     def commit(self) -> None:
         """Make the pending events the next revision, if there are any."""
         if self.pending:
-            self.publish(tuple(self.pending), sum(map(_size_of, self.pending)))
+            self.publish(self.pending, map(_size_of, self.pending))
             self.pending.clear()
 
-    def publish(self, events: tuple[StoredEvent, ...], size: int) -> int:
-        """Add the next revision, whose events have ``size`` bytes, and return it."""
-        revisions = self._revisions
-        revision = self.revision = self.revision + 1
-        total = self._total = self._total + len(events)
-        revisions[revision] = _Revision(events, size, total)
-        size += self._bytes
-        while True:
-            oldest = revisions[self.compacted + 1]
-            rest = size - oldest.size
-            if total - oldest.total < self.max_events and (
-                rest < self.min_bytes or (rest < self.state_bytes and rest < self.max_bytes)
-            ):
-                self._bytes = size
-                return revision
-            size, self._dropped = rest, oldest.total
-            self.compacted += 1
-            del revisions[self.compacted]
+    def publish(self, events: list[StoredEvent], sizes: Iterable[int]) -> None:
+        """Add the events of the next revisions, and then drop the revisions beyond the limits.
+
+        That equals one call per revision, unless one adds more to `state_bytes` than its own size.
+        """
+        kept, offsets = self._events, self._offsets
+        kept += events
+        offsets.extend(accumulate(sizes, initial=offsets.pop()))
+        self.revision = events[-1].revision
+        limit = max(self.min_bytes, min(self.state_bytes, self.max_bytes))
+        # The last position from which on the events reach a limit.
+        at = max(len(kept) - self.max_events, bisect_right(offsets, offsets[-1] - limit) - 1)
+        if at > self._start:
+            self.drop_before(kept[at].revision)
 
     def drop_before(self, revision: int) -> None:
         """Drop the revisions below ``revision``."""
-        while self.compacted + 1 < revision:
-            self.compacted += 1
-            oldest = self._revisions.pop(self.compacted)
-            self._bytes, self._dropped = self._bytes - oldest.size, oldest.total
+        if revision <= self.compacted + 1:
+            return
+        start, stop = self._start, self._position_of(revision)
+        self.compacted = revision - 1
+        if stop > _MAX_DROPPED:
+            del self._events[:stop], self._offsets[:stop]
+            self._start = 0
+        else:
+            self._events[start:stop] = [_DROPPED] * (stop - start)
+            self._start = stop
+
+    def _position_of(self, revision: int) -> int:
+        """Return the position of the first event of a revision that is kept, or is the next one."""
+        # The bounds are equal if every revision has one event.
+        lowest = self._start + revision - self.compacted - 1
+        highest = len(self._events) - (self.revision + 1 - revision)
+        return bisect_left(self._events, revision, lowest, highest, key=_revision_of)
 
     def skip(self) -> None:
         """Count an event that cannot be delivered. Watchers that would miss it get `Compacted`."""
@@ -268,9 +283,7 @@ class EventHistory:
 
     def count_after(self, since: int) -> int:
         """Return the number of events that are kept after a revision which is not in the future."""
-        return self._total - (
-            self._revisions[since].total if since > self.compacted else self._dropped
-        )
+        return len(self._events) - self._position_of(max(since, self.compacted) + 1)
 
     def _revisions_after(self, since: int) -> range:
         since = since or self._beginning
@@ -284,46 +297,43 @@ class EventHistory:
 
     def after(self, since: int) -> Iterator[StoredEvent]:
         """Return the events after revision ``since``, in order. Raise `Compacted` if some were dropped."""
-        revisions = map(self._revisions.__getitem__, self._revisions_after(since))
-        return chain.from_iterable(map(_events_of, revisions))
+        revisions = self._revisions_after(since)
+        start = self._position_of(revisions.start) if revisions else len(self._events)
+        return map(self._events.__getitem__, range(start, len(self._events)))
 
     def read(self, request: EventRequest, since: int) -> EventPage:
         """Return one page of the matching events after ``since``. Raise `Compacted` as `after` does."""
         found: list[StoredEvent] = []
-        skip = request.skip if since == request.since else 0
-        size = scanned = 0
-        for revision in self._revisions_after(since):
-            events = self._revisions[revision].events
-            for position in range(skip, len(events)):
-                if len(found) == request.limit or size >= MAX_PAGE_BYTES or scanned == MAX_SCANNED:
-                    return EventPage(tuple(found), revision - 1, position)
-                scanned += 1
-                if self.matches(request, (event := events[position]).key):
-                    found.append(
-                        event if request.details else Event(revision, event.key, event.value)
-                    )
-                    size += _size_of(found[-1])
-            skip = 0
+        revisions, events, size = self._revisions_after(since), self._events, 0
+        start = self._position_of(revisions.start) if revisions else len(events)
+        if revisions and since == request.since:
+            start = min(start + request.skip, self._position_of(revisions.start + 1))
+        for scanned, event in enumerate(map(events.__getitem__, range(start, len(events)))):
+            if len(found) == request.limit or size >= MAX_PAGE_BYTES or scanned == MAX_SCANNED:
+                skip = start + scanned - self._position_of(event.revision)
+                return EventPage(tuple(found), event.revision - 1, skip)
+            if self.matches(request, event.key):
+                brief = event if request.details else Event(event.revision, event.key, event.value)
+                found.append(brief)
+                size += _size_of(brief)
         return EventPage(tuple(found), max(since, self.revision))
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the history now, and return an iterator that encodes the copy in chunks."""
-        header = (self.revision, self._beginning, self._total, self._total - self._dropped)
-        events = chain.from_iterable(map(_events_of, drain(list(self._revisions.values()))))
-        return chain([_header_codec.encode(header)], encode_records(events))
+        events = self._events[self._start :]
+        header = _header_codec.encode((self.revision, self._beginning, len(events)))
+        return chain([header], encode_records(drain(events)))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the history. Take only the chunks that `snapshot` produced from the iterator."""
-        newest, beginning, total, count = _header_codec.decode(next(chunks, b""))
+        newest, beginning, count = _header_codec.decode(next(chunks, b""))
         self.clear(newest)
-        self._beginning, self._total, self._dropped = beginning, total - count, total - count
-        stored = chain.from_iterable(decode_records(chunks, StoredEvent, count))
+        self._beginning = beginning
         # `publish` could drop events that the other members keep, if the state has shrunk.
-        for revision, group in groupby(stored, attrgetter("revision")):
-            size = sum(map(_size_of, events := tuple(group)))
-            self._total += len(events)
-            self._bytes += size
-            self._revisions[revision] = _Revision(events, size, self._total)
-        self.compacted = newest - len(self._revisions)
-        if any(each not in self._revisions for each in range(self.compacted + 1, newest + 1)):
+        for events in decode_records(chunks, StoredEvent, count):
+            self._events += events
+            self._offsets.extend(accumulate(map(_size_of, events), initial=self._offsets.pop()))
+        revisions = [revision for revision, _ in groupby(self._events, _revision_of)]
+        self.compacted = newest - len(revisions)
+        if revisions != list(range(self.compacted + 1, newest + 1)):
             raise CodecError(f"the snapshot lacks some events up to revision {newest}")

@@ -145,6 +145,8 @@ class Internals(NamedTuple):
         set_query_context: Receives the function that returns the context for a query.
         authorize: Raises `PermissionDenied` for a command, query or event request that a caller may
             not make, although its role allows that kind of request. It does not read the state.
+        apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
+            cannot be rejected and return a number. It returns their results.
     """
 
     required_version: Callable[[Any], int]
@@ -157,6 +159,7 @@ class Internals(NamedTuple):
     schedule: Schedule | None = None
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
     authorize: Callable[[Caller, object], None] = _refuse_prefixes
+    apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
 
 
 @lru_cache(maxsize=256)

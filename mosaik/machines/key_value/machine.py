@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any, Final, assert_never
+
+from blake3 import blake3
 
 from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory, Item
 from mosaik.machines.key_value.permissions import authorize, require_owner
@@ -115,6 +116,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             leader_timers=store.leases.timers,
             set_query_context=self._clock.connect,
             authorize=authorize,
+            apply_plain=store.apply_plain if type(self).apply is KeyValue.apply else None,
         )
 
     @property
@@ -134,13 +136,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     def apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
         store = self._store
-        if (  # The usual case needs no check.
-            type(command) is Put
-            and not (command.ttl or command.lease or command.keep_value or command.keep_lease)
-            and not (store.quota and store.is_full)
-        ):
-            store.put(command.key, command.value, 0, is_alone=True)
-            return store.history.revision
+        if type(command) is Put and (revisions := store.apply_plain([command])):
+            return revisions[0]
         if context.caller is not None:
             require_owner(store.leases, command, context.caller)
         result = self._apply(command, context)
@@ -221,7 +218,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         self._store.restore(iter(chunks))
 
     def state_digest(self) -> Hasher | None:
-        return hashlib.sha256() if type(self).snapshot is KeyValue.snapshot else None
+        return blake3() if type(self).snapshot is KeyValue.snapshot else None
 
     @property
     def supports_snapshots(self) -> bool:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import nsmallest
 from itertools import chain
 from typing import Final
 
-from mosaik.machines.events import Event, EventHistory, Item
+from mosaik.machines.events import Event, EventHistory, Item, StoredEvent
 from mosaik.machines.key_value.keys import bounds_of, sort_key
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
+from mosaik.machines.key_value.requests import Put
 from mosaik.machines.key_value.results import KeyValueRejected, LeaseInfo, LeaseRecord, Usage
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
@@ -103,29 +104,48 @@ class Store:
 
     # -- writes -------------------------------------------------------------------------------------
 
-    def put(self, key: str, value: bytes, lease: int, *, is_alone: bool = False) -> Item | None:
-        """Set a key and return its previous item. The lease must exist, or be 0.
-
-        If the put is the command's only change, its event is published at once, which is faster.
-        """
+    def put(self, key: str, value: bytes, lease: int) -> Item | None:
+        """Set a key and return its previous item. The lease must exist, or be 0."""
         history = self.history
         revision = history.revision + 1
         old = self.items.put(key, value, revision, lease)
-        size = len(key) + len(value)
-        if old is None:
-            history.state_bytes += size
-        else:
-            history.state_bytes += len(value) - len(old.value)
-            size += len(old.value)
-            if old.lease and old.lease != lease:
-                self._detach(old)
+        history.state_bytes += len(value) + (len(key) if old is None else -len(old.value))
+        if old is not None and old.lease and old.lease != lease:
+            self._detach(old)
         if lease:
             self._attached.setdefault(lease, set()).add(key)
-        if is_alone:
-            history.publish((Event(revision, key, value, old, lease),), size)
-        else:
-            history.pending.append(Event(revision, key, value, old, lease))
+        history.pending.append(Event(revision, key, value, old, lease))
         return old
+
+    def apply_plain(self, commands: Iterable[object]) -> list[int]:
+        """Apply the first commands, as long as they are puts that need no check; return their revisions.
+
+        It does `put` and `EventHistory.commit` for each, but visits the history only once.
+        """
+        history, put_item, has_quota = self.history, self.items.put, self.quota > 0
+        events: list[StoredEvent] = []
+        sizes: list[int] = []
+        first = history.revision + 1
+        for revision, put in enumerate(commands, first):
+            if type(put) is not Put or put.ttl or put.lease or put.keep_value or put.keep_lease:
+                break
+            if has_quota and self.is_full:
+                break
+            key, value = put.key, put.value
+            old = put_item(key, value, revision, 0)
+            if old is None:
+                growth = size = len(key) + len(value)
+            else:
+                key, old_size = old.key, len(old.value)  # All events of a key share one string.
+                growth, size = len(value) - old_size, len(key) + len(value) + old_size
+                if old.lease:
+                    self._detach(old)
+            history.state_bytes += growth
+            events.append(Event(revision, key, value, old, 0))
+            sizes.append(size)
+        if events:
+            history.publish(events, sizes)
+        return list(range(first, first + len(events)))
 
     def _detach(self, item: Item) -> None:
         keys = self._attached[item.lease]

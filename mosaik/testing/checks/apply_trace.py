@@ -104,7 +104,7 @@ class TracingMachine(StateMachine[Any, Any, Any]):
         return self._machine.version
 
     def _mosaik_internals(self) -> Internals:
-        return internals_of(self._machine)
+        return internals_of(self._machine)._replace(apply_plain=None)  # It would bypass `apply`.
 
     def migrate(self, version: int) -> None:
         self._machine.migrate(version)

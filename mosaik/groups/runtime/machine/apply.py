@@ -5,8 +5,8 @@ Theory of operation
 A restart may replay a million entries, and ten thousand commands may commit at once, while
 heartbeats must still go out on time. So entries are applied in chunks, and the applier yields to
 the event loop after `SLICE` seconds. It yields even in the middle of a chunk, because expensive
-commands may follow cheap ones. The chunk size grows while chunks are fast and shrinks when they are
-slow. Only a single slow call of ``apply`` or ``apply_batch`` cannot be split.
+commands may follow cheap ones. The chunk size grows while chunks are fast and shrinks when two in a
+row are slow. Only a single slow call of ``apply`` or ``apply_batch`` cannot be split.
 
 Entries come from the core's memory, or from the store in reads of `READ_BYTES`. There is no
 read-ahead. The store's thread holds the GIL while it verifies what it has read, and that costs the
@@ -66,8 +66,6 @@ log = logging.getLogger("mosaik.groups")
 
 AnyMachine = StateMachine[Any, Any, Any]
 
-#: The target duration of one chunk, in seconds.
-_CHUNK_SECONDS: Final = 0.001
 #: Small enough that a chunk's allocations stay below the garbage collector's threshold of 700 objects.
 _MAX_CHUNK: Final = 256
 #: The most entries to take from the core's memory at once.
@@ -169,7 +167,7 @@ class Applier:
         self._generation = 0
         self._scheduled = self._has_skipped = False
         self.is_stopped = False
-        self._chunk = 64
+        self._chunk, self._was_slow = 64, False
         self.applied = 0
         """The index of the last applied entry."""
         self.checksum = 0
@@ -320,13 +318,18 @@ class Applier:
             if results:
                 self._on_applied(first, head.term, results)
             now = time.perf_counter()
-            if now - chunk_start < _CHUNK_SECONDS / 2:
-                self._chunk = min(2 * self._chunk, _MAX_CHUNK)
-            elif now - chunk_start > _CHUNK_SECONDS:
-                self._chunk = max(1, self._chunk // 2)
+            self._resize_chunk(now - chunk_start)
             if now - turn_start > SLICE and self.applied < self._target:
                 self._schedule()
                 return
+
+    def _resize_chunk(self, seconds: float) -> None:
+        # One slow chunk usually means that another thread or process had the CPU meanwhile.
+        if seconds > SLICE and self._was_slow:
+            self._chunk = max(1, self._chunk // 2)
+        elif seconds < SLICE / 2:
+            self._chunk = min(2 * self._chunk, _MAX_CHUNK)
+        self._was_slow = seconds > SLICE
 
     def _apply_commands(self, commands: _Commands, until: float) -> list[Any]:
         """Apply one chunk of the buffer's first item, or as much of it as fits before ``until``."""
@@ -426,6 +429,7 @@ class _Executor:
         self._codec = Codec[Any](machine.command_type, strict=True)
         # The default `apply_batch` loops over `apply`. Looping here identifies the entry that raises.
         self._one_by_one = type(machine).apply_batch is AnyMachine.apply_batch
+        self._apply_plain = internals_of(machine).apply_plain
         self._limited_log = RateLimitedLog(log)
         #: The machine version in force for the current chunk.
         self._version = 1
@@ -571,7 +575,12 @@ class _Executor:
         apply, clock = self._machine.apply, time.perf_counter
         results: list[Any] = []
         try:
-            for command, context in zip(commands, self._contexts(entries), strict=False):
+            if self._apply_plain is not None:
+                results = self._apply_plain(commands)
+                if len(results) == len(commands):
+                    return results
+            contexts = self._contexts(entries.part(len(results), len(commands)))
+            for command, context in zip(commands[len(results) :], contexts, strict=False):
                 try:
                     result = apply(command, context)
                 except Rejected as rejection:
