@@ -26,7 +26,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         reset_on_state_loss: If a majority of volatile voters loses the log, start over instead of
             refusing writes. Used only while the log has no settings.
         commit_delay: How long a busy leader may wait for more entries, before it announces a commit
-            in a message of its own.
+            in a message of its own. The wait is longer after a slow commit.
         confirm_delay: How long the leader waits for the fastest quorum to confirm a read, before it
             asks all members. With 0, it asks all at once.
         window: The maximum number of unacknowledged AppendEntries messages per follower.

@@ -8,8 +8,9 @@ entry by term, index and checksum. Entries that are no longer in memory are fetc
 member waits until they arrive.
 
 A message that only announces a commit costs each member a step. While the leader's own commands follow each
-other closely, it leaves the announcement to the next entries, for at most ``commit_delay``. It never does so
-for an isolated command or a configuration, or while members forward commands, whose callers wait for it.
+other closely, it leaves the announcement to the next entries, for ``commit_delay``. It never does so for an
+isolated command or a configuration, or while members forward commands, whose callers wait for it. If the
+commit itself took longer, so may the wait: on a node with many busy groups, callers are as slow as commits.
 
 A member that needs pruned entries is probed at the last pruned one. If it rejects that too, it is offered the
 snapshot with every heartbeat. It keeps rejecting the heartbeats while it downloads, which shows that it is
@@ -30,6 +31,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from math import inf
+from typing import Final
 
 from mosaik.consensus.effects import Accepted, EventKind, Refused
 from mosaik.consensus.inputs import Fetched, Submit
@@ -45,6 +47,9 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, Timeouts
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.run import Run, join_runs, runs_of
+
+#: The longest wait before a commit is announced, as a multiple of ``commit_delay``.
+_MAX_COMMIT_DELAYS: Final = 20
 
 
 def become_leader(core: Core) -> None:
@@ -134,7 +139,8 @@ def on_proposal(core: Core, *, is_forwarded: bool) -> None:
     if is_forwarded:
         state.forwarded_at = core.now
     is_only_writer = core.now >= state.forwarded_at + own.heartbeat_interval
-    state.is_busy = is_only_writer and core.now < state.committed_at + own.commit_delay
+    state.is_busy = is_only_writer and core.now < state.busy_until
+    state.proposed_at = core.now
 
 
 def broadcast(core: Core) -> None:
@@ -144,7 +150,7 @@ def broadcast(core: Core) -> None:
         start_round(core)
     if not state.needs_broadcast and core.now < state.announce_deadline:
         return
-    deadline = min(state.announce_deadline, state.committed_at + core.parameters.commit_delay)
+    deadline = min(state.announce_deadline, state.busy_until)
     may_wait = state.is_busy and core.now < deadline
     state.needs_broadcast, state.announce_deadline = False, inf
     for replica, progress in state.progress.items():
@@ -449,8 +455,10 @@ def advance_commit(core: Core) -> bool:
     if index <= core.commit_index or not _is_of_current_term(core, index):
         return False
     core.commit_to(index)
-    core.leader.committed_at = core.now
-    core.leader.needs_broadcast = True
+    state, delay = core.leader, core.parameters.commit_delay
+    latency, state.proposed_at = core.now - state.proposed_at, inf
+    state.busy_until = core.now + min(max(latency, delay), _MAX_COMMIT_DELAYS * delay)
+    state.needs_broadcast = True
     return True
 
 

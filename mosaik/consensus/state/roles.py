@@ -89,6 +89,8 @@ class LeaderState:
         progress: The replication progress of every other member. Empty unless this replica is the leader.
         needs_broadcast: Followers may lack entries or the commit index.
         has_new_copies: Entries have become durable on some member since the commit rule was last applied.
+        proposed_at: When commands were last appended; infinite if there has been a commit since.
+        busy_until: Until when commands count as following the last commit closely.
         forwarded_at: When commands from another member were last appended.
         is_busy: The last commands followed a commit closely, and no member has forwarded any lately.
         announce_deadline: When the members that lack only the commit index must be sent it.
@@ -108,7 +110,8 @@ class LeaderState:
     heartbeat_deadline: float = inf
     needs_broadcast: bool = False
     has_new_copies: bool = False
-    committed_at: float = -inf
+    proposed_at: float = inf
+    busy_until: float = -inf
     forwarded_at: float = -inf
     is_busy: bool = False
     announce_deadline: float = inf
@@ -137,6 +140,7 @@ class LeaderState:
     def on_step_down(self) -> None:
         self.progress = {}
         self.heartbeat_deadline = self.announce_deadline = self.confirm_deadline = inf
+        self.proposed_at = inf
         self.needs_broadcast = self.is_busy = False
 
     def on_reset(self) -> None:

@@ -233,3 +233,16 @@ def busy_leader_announces_commit_with_next_entries() -> None:
     assert lag_after(*second, "tick 0.006", "deliver") == 0
     assert lag_after(*second, first_is_forwarded=True) == 0
     assert lag_after(*second, "remove 1 3", "deliver") == 0
+
+
+@rule(
+    "after a slow commit, a busy leader waits as long for more entries, up to a limit",
+    bug("it ignores the latency", edits(leader.advance_commit, "max(latency, delay)", "delay")),
+    bug("it has no limit", edits(leader.advance_commit, "_MAX_COMMIT_DELAYS * delay", "inf")),
+)
+def slow_commit_extends_wait_for_next_entries() -> None:
+    slow = ("submit 1 b", "tick 0.03", "deliver")
+    assert lag_after(*slow, "tick 0.02", "deliver") == 1
+    assert lag_after(*slow, "tick 0.02", "submit 1 c", "deliver") == 1
+    assert lag_after(*slow, "tick 0.04", "deliver") == 0
+    assert lag_after("submit 1 b", "tick 0.2", "deliver", "tick 0.11", "deliver") == 0
