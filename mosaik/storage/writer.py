@@ -31,9 +31,12 @@ import logging
 import os
 import time
 from collections.abc import Callable
+from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Lock, Thread
 from typing import Any, Final, NamedTuple, Self, TypeVar
+
+import msgspec
 
 from mosaik.errors import (
     CorruptEntry,
@@ -67,7 +70,7 @@ IDLE_DELAY: Final = 0.1
 _REFUSALS: Final = (InvalidBatch, StorageFull, StorageUnavailable, StorageClosed, CorruptEntry)
 
 
-class WriteRequest(NamedTuple):
+class WriteRequest(msgspec.Struct, frozen=True):
     """A request to commit a batch."""
 
     log: GroupLog[Any]
@@ -155,6 +158,8 @@ class Worker:
 
     def gather(self, first: WriteRequest) -> list[WriteRequest]:
         """Return ``first`` and the queued writes that can share its transaction."""
+        if self.queue.empty():
+            return [first]
         writes, logs, size = [first], {id(first.log)}, _size(first)
         while size < MAX_TRANSACTION:
             try:
@@ -183,7 +188,7 @@ class Worker:
     def _try_commit(self, writes: list[WriteRequest]) -> StorageError | None:
         batches = [(write.log, write.batch) for write in writes]
         if self.failure is None:
-            error = _outcome(lambda: self.store.commit(batches))
+            error = _outcome(partial(self.store.commit, batches))
             if error is None or isinstance(error, StorageError):
                 return error
             self._fail(error)

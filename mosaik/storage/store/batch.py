@@ -6,10 +6,10 @@ Theory of operation
 after the commit, and it writes nothing. An invalid batch is therefore rejected before the
 transaction begins, and cannot affect the batches of other groups.
 
-The hot path is a batch that only appends. It costs one check per run of entries, that the run
-continues the log, and one join. The log's record is rewritten only if a new term starts. Checksums are not
-recomputed, because the entries were just sealed or were verified on arrival. Only the link of each
-run to its predecessor's checksum is compared.
+The hot path is a batch that only appends, which needs no `_Draft`. It costs one check per run of
+entries, that the run continues the log, and one join. The log's record is rewritten only if a new term
+starts. Checksums are not recomputed, because the entries were just sealed or were verified on arrival.
+Only the link of each run to its predecessor's checksum is compared.
 
 Every other batch rewrites the record and increments its revision. The watermark stores the log's
 last entry and that revision, so it detects the loss of any kind of batch.
@@ -35,7 +35,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
 
 from mosaik.errors import CorruptEntry, InvalidBatch
 from mosaik.primitives.entry import Corruption, Entry
@@ -54,7 +57,7 @@ STORE_ID_SIZE: Final = 16
 _MAX_CHECKSUM: Final = (1 << 32) - 1
 
 
-class BatchPlan(NamedTuple):
+class BatchPlan(msgspec.Struct, frozen=True, gc=False):
     """The effect of a valid batch.
 
     If it removes entries from the end, ``lowered_mark`` is the mark to write before the commit: the
@@ -77,6 +80,8 @@ def plan_batch(
 ) -> BatchPlan:
     """Validate a batch and compute its effect on a log of the store with the id ``store``."""
     try:
+        if plan := _plan_plain_append(batch, state, identity.group):
+            return plan
         draft = _Draft(state, segments)
         if batch.hard_state is not None:
             draft.replace(batch.hard_state, emptied=batch.reset_to is not None)
@@ -105,6 +110,20 @@ def plan_batch(
     meta = None if draft.record_is_current else log_record.encode(after.record(store, identity))
     cut = Mark(draft.cut, state.revision) if draft.cut is not None else None
     return BatchPlan(draft.change(identity.group, meta), after, cut)
+
+
+def _plan_plain_append(batch: WriteBatch[Any], state: LogState, log: bytes) -> BatchPlan | None:
+    """Plan a batch that only continues the last term of an intact log. Return None for any other."""
+    is_intact = state.suspect is None and not state.has_corrupt_tail and not state.faulty_index
+    if not is_intact or batch != WriteBatch(entries=batch.entries):
+        return None
+    runs = runs_of(batch.entries)
+    if not runs or _validate_runs(runs, state):
+        return None
+    last = runs[-1]
+    last_id = LogId(last.term, last.last, last.checksums[-1])
+    change = Change(log=log, segments=[(each.first, each.blob) for each in pack(runs)])
+    return BatchPlan(change, replace(state, last_id=last_id, last_time_ms=last.time_ms), None)
 
 
 class _BatchError(Exception):
@@ -226,9 +245,7 @@ class _Draft:
         last_id = LogId(last.term, last.last, last.checksums[-1])
         if self.has_corrupt_tail and not self._may_be_continued(last_id):
             self._remove_from(self.last_id.index + 1)
-        starts = self._validate_runs(runs)
-        if max(last.last, last.term) > MAX_COUNT:
-            raise _BatchError(f"terms and indices end at {MAX_COUNT}")
+        starts = _validate_runs(runs, self.state())
         if self.has_corrupt_tail:
             self._segments += overwrite_entries(self._read, list(entries))
             self.faulty_index = last.last + 1
@@ -355,32 +372,6 @@ class _Draft:
         self.starts = starts_before(self.starts, self.last_id.index + 1)
         self.record_is_current = False
 
-    def _validate_runs(self, runs: Sequence[Run]) -> list[tuple[int, int]]:
-        """Check that the runs continue the log, and return the new term starts."""
-        term, index, checksum = self.last_id
-        time = self.last_time_ms
-        starts: list[tuple[int, int]] = []
-        for run in runs:
-            if run.first != index + 1:
-                raise _BatchError(f"entry {run.first} cannot follow {index}")
-            if run.previous != checksum:
-                raise _BatchError(
-                    f"entry {run.first} continues an entry with checksum {run.previous:08x}; "
-                    f"the log's has {checksum:08x}"
-                )
-            if run.term < term:
-                raise _BatchError(f"entry {run.first} has term {run.term}, after term {term}")
-            if run.time_ms < time:
-                raise _BatchError(
-                    f"entry {run.first} has the time {run.time_ms} ms, after {time} ms"
-                )
-            # In an empty log the first entry always starts a term, even if `last_pruned` has the
-            # same term.
-            if run.term != term or not (self.starts or starts):
-                starts.append((run.first, run.term))
-            term, index, checksum, time = run.term, run.last, run.checksums[-1], run.time_ms
-        return starts
-
     def _prune_boundary(self, up_to: int) -> tuple[int, int]:
         """Return the term and checksum of the last entry to prune, and set which segments to delete."""
         entries = self._entries
@@ -408,6 +399,33 @@ class _Draft:
         if all(segment.first > included.index for segment in self._segments):
             self._segments[:0] = uncovered_segments(self._read, included)
         return included.term, included.checksum
+
+
+def _validate_runs(runs: Sequence[Run], state: LogState) -> list[tuple[int, int]]:
+    """Check that the runs continue the log, and return the new term starts."""
+    term, index, checksum = state.last_id
+    time = state.last_time_ms
+    starts: list[tuple[int, int]] = []
+    for run in runs:
+        if run.first != index + 1:
+            raise _BatchError(f"entry {run.first} cannot follow {index}")
+        if run.previous != checksum:
+            raise _BatchError(
+                f"entry {run.first} continues an entry with checksum {run.previous:08x}; "
+                f"the log's has {checksum:08x}"
+            )
+        if run.term < term:
+            raise _BatchError(f"entry {run.first} has term {run.term}, after term {term}")
+        if run.time_ms < time:
+            raise _BatchError(f"entry {run.first} has the time {run.time_ms} ms, after {time} ms")
+        # In an empty log the first entry always starts a term, even if `last_pruned` has the
+        # same term.
+        if run.term != term or not (state.term_starts or starts):
+            starts.append((run.first, run.term))
+        term, index, checksum, time = run.term, run.last, run.checksums[-1], run.time_ms
+    if index > MAX_COUNT or term > MAX_COUNT:
+        raise _BatchError(f"terms and indices end at {MAX_COUNT}")
+    return starts
 
 
 def _check_incarnation(old: HardState, new: HardState) -> None:

@@ -90,6 +90,7 @@ _TABLES: Final = (
     "CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL PRIMARY KEY)",
 )
 _PUT_SEGMENTS: Final = "INSERT OR REPLACE INTO mosaik_rows (log, first, entries) VALUES "
+_PUT_SEGMENT: Final = _PUT_SEGMENTS + "(?,?,?)"
 _PUT_RECORDS: Final = "INSERT OR REPLACE INTO mosaik_meta (log, record) VALUES "
 _DELETE_SEGMENTS: Final = "DELETE FROM mosaik_rows WHERE log = ? AND first BETWEEN ? AND ?"
 #: The segment that may hold an index, and all later ones.
@@ -258,14 +259,19 @@ class SqliteEngine:
         is_tight = not self._space.take(2 * size, pending=self._wal_bytes)
         if is_tight or self._wal_bytes >= _CHECKPOINT_BYTES:
             self._checkpoint()
-        self._limit_growth(is_tight and added > 0)
+        if is_tight or self._is_limited:
+            self._limit_growth(is_tight and added > 0)
         self._wal_bytes += size
-        is_explicit = not _is_one_insert(changes)
-        if is_explicit:
+        rows = _only_rows(changes)
+        if not rows:
             cursor.execute("BEGIN IMMEDIATE")
         try:
-            self._apply_all(cursor, changes)
-            if is_explicit:
+            if len(rows) == 1:
+                cursor.execute(_PUT_SEGMENT, rows[0])
+            elif rows:
+                _insert(cursor, _PUT_SEGMENTS, rows)
+            else:
+                self._apply_all(cursor, changes)
                 cursor.execute("COMMIT")
         except sqlite3.Error as error:
             # On a full disk, the commit frame, which is the last one, was not written. The frames
@@ -361,15 +367,15 @@ def _is_full(error: sqlite3.Error) -> bool:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_FULL
 
 
-def _is_one_insert(changes: Sequence[Change]) -> bool:
-    """Return True if `SqliteEngine._apply_all` needs one statement for these changes."""
-    logs, count = set[bytes](), 0
+def _only_rows(changes: Sequence[Change]) -> list[tuple[object, ...]]:
+    """Return the rows of changes that only store segments, if one statement can insert them."""
+    rows: list[tuple[object, ...]] = []
     for change in changes:
-        if change.log in logs or change != Change(log=change.log, segments=change.segments):
-            return False
-        logs.add(change.log)
-        count += len(change.segments)
-    return count <= _ROWS_PER_INSERT
+        if change != Change(log=change.log, segments=change.segments):
+            return []
+        for first, blob in change.segments:
+            rows.append((change.log, first, blob))
+    return rows if len(rows) <= _ROWS_PER_INSERT else []
 
 
 def _insert(cursor: sqlite3.Cursor, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
