@@ -67,6 +67,7 @@ _HEAD: Final = struct.Struct(">BBHIQQQI")
 _INDEX_LIMIT: Final = 1 << 64
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 _first: Final = attrgetter("first")
+_encoded: Final = attrgetter("encoded")
 _encode_payloads: Final = msgspec.msgpack.Encoder().encode
 _decode_payloads: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
@@ -355,4 +356,4 @@ def decode_runs(blob: bytes, *, first: int = 0) -> list[Run]:
 
 def join_runs(runs: Iterable[Run]) -> bytes:
     """Concatenate the records of runs for storage or transmission."""
-    return b"".join([run.encoded for run in runs])
+    return b"".join(map(_encoded, runs))

@@ -143,7 +143,8 @@ class Core:
         self._ahead: WriteBatch[Any] | None = None
 
         # Persistent state.
-        self.me = Replica(recovered.peer, hard.store, hard.incarnation)
+        # Every message has this id, and msgspec needs a callback to encode a subclass of bytes.
+        self.me = Replica(bytes(recovered.peer), hard.store, hard.incarnation)
         self.term = hard.term
         self.voted_for = hard.voted_for
         self.cluster_id = hard.cluster_id

@@ -136,8 +136,9 @@ class LogIO:
                 self._activity.sync_latency.observe(self._loop.time() - started_at)
                 if started_at != self._slow_write:
                     self._slow_until = -inf
-                self._full_since = None
-                self._backoff.reset()
+                if self._full_since is not None:
+                    self._full_since = None
+                    self._backoff.reset()
                 if self.write_error:
                     self._clear_blocked()
                 self._on_persisted(write.sequence)

@@ -66,6 +66,9 @@ class LeaderClock:
     def poll(self, applied: int) -> float:
         """Propose the commands and the checkpoint that are due. Return the loop time of the next poll."""
         now = self._loop.time()
+        if not self._deadlines and not self._unstarted:
+            self._checkpointed_at = now
+            return inf
         for _ in range(min(len(self._unstarted), _STARTS_PER_TURN)):
             id = self._unstarted.pop()
             if id not in self._deadlines:
