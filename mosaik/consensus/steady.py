@@ -14,11 +14,19 @@ commands, reads, completed writes and their messages, and with every change of t
 
 Skipping is only an optimization. The consensus simulator runs seeds with and without it, and requires the
 same effects, views and deadlines from every step.
+
+A leader learns of each copy of an entry separately, but only the copy that completes the quorum has an
+effect. `can_wait` recognizes the others, and a driver may leave them for the next step. That is always
+safe, because the core cannot tell it from a slower disk or network.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from mosaik.consensus.inputs import Input, Persisted, Received
 from mosaik.consensus.membership import reconfigure
+from mosaik.consensus.messages import AppendEntriesReply, Envelope
 from mosaik.consensus.state.core import Core
 
 
@@ -39,7 +47,10 @@ def _is_established(core: Core) -> bool:
 
 def _is_healthy(core: Core) -> bool:
     is_threatened = core.state_loss.cluster_lost or core.state_loss.check is not None
-    return core.is_store_intact and not is_threatened and not core.is_fenced
+    is_trusted = (
+        core.is_store_intact and core.applied.entry is None and not core.sync_failure.remedy
+    )
+    return is_trusted and not is_threatened and not core.is_fenced
 
 
 def _has_requests(core: Core) -> bool:
@@ -58,3 +69,31 @@ def next_deadline(core: Core) -> float:
         return core.leader.next_deadline
     silent_at = core.follower.last_contact + core.parameters.bootstrap_timeout
     return min(core.election_deadline, silent_at)
+
+
+def can_wait(core: Core, inputs: Sequence[Input]) -> bool:
+    """Return True if the inputs only tell a steady leader of copies that commit and release nothing."""
+    if not (core.is_leader and core.is_steady) or core.log.has_pending or core.outbox.is_holding:
+        return False
+    commit_index = core.commit_index
+    copies = int(core.log.stable > commit_index)  # At least those of the first uncommitted entry.
+    for progress in core.leader.progress.values():
+        copies += progress.match_index > commit_index
+    for item in inputs:
+        if isinstance(item, Persisted) and core.log.stable >= commit_index:
+            copies += 1
+        elif isinstance(item, Received) and (index := _acknowledged_index(core, item.envelope)):
+            copies += index > commit_index
+        else:
+            return False
+    return copies <= len(core.configuration.voters) // 2
+
+
+def _acknowledged_index(core: Core, envelope: Envelope) -> int:
+    """Return the index that a message acknowledges; 0 unless that is all that it means to the leader."""
+    reply, progress = envelope.body, core.leader.progress.get(envelope.sender)
+    if progress is None or not isinstance(reply, AppendEntriesReply) or not reply.success:
+        return 0
+    has_everything = progress.replicating and progress.next_index > core.log.last.index
+    is_known = reply.term == core.term and reply.round <= progress.acked_round
+    return reply.match_index if has_everything and is_known and reply.counted else 0

@@ -182,6 +182,10 @@ class Consensus:
         """Return the entries ``first`` to ``last``, inclusive; None if some must be read from the store."""
         return self._core.log.entries(first, last)
 
+    def can_wait(self, inputs: Sequence[Input]) -> bool:
+        """Return True if these inputs may be left for the next step; see `steady`."""
+        return steady.can_wait(self._core, inputs)
+
     def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
         """Process inputs, in order, and expired timers.
 
@@ -191,15 +195,16 @@ class Consensus:
         """
         core = self._core
         core.begin_step(now, wall_ms)
-        applied.require_holder(core)
-        sync_failure.require_trusted_voter(core)
+        if not core.is_steady:
+            applied.require_holder(core)
+            sync_failure.require_trusted_voter(core)
         for item in inputs:
             _handle(core, item)
-        applied.require_unchanged(core)
         if core.is_steady and now < self._deadline:
             effects = _finish_routine_step(core)
             self.view = _advance_view(core, self.view)
         else:
+            applied.require_unchanged(core)
             effects = _finish_full_step(core)
             self.view = _build_view(core)
         self._deadline = effects.deadline

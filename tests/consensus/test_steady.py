@@ -8,8 +8,9 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from mosaik.consensus import Effects, Input, View, steady, step
+from mosaik.consensus import Consensus, Effects, Input, Persist, View, steady, step
 from mosaik.consensus.membership import reconfigure
+from mosaik.consensus.messages import AppendEntries
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.roles import LeaderState
@@ -73,6 +74,58 @@ def test_skipping_housekeeping_changes_no_step_with_delayed_messages(scenario: S
 @pytest.mark.slow
 def test_skipping_housekeeping_changes_no_step() -> None:
     assert sum(compare(seed) for seed in range(20)) > 20 * 0.2
+
+
+class UnevenDisks(Simulation):
+    """A run in which the leader's write often completes after the followers have acknowledged theirs."""
+
+    def write(self, node: SimNode, write: Persist) -> None:
+        node.disk_seconds = (0.001, 0.02)
+        super().write(node, write)
+
+
+def count_steps_that_could_wait(patch: pytest.MonkeyPatch) -> int:
+    """Require that no step before the deadline has an effect if `can_wait` says so."""
+    original, count = Consensus.step, 0
+
+    def checked(core: Consensus, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
+        nonlocal count
+        could_wait = bool(inputs) and now < core._deadline and core.can_wait(inputs)
+        before, effects = core.view, original(core, inputs, now, wall_ms)
+        if could_wait and effects.is_routine:
+            count += 1
+            # After a probe, a member may be told the commit index now or with the next heartbeat.
+            bodies = [each.envelope.body for each in effects.send]
+            urgent = [one for one in bodies if not isinstance(one, AppendEntries) or one.entries]
+            outcome = (core.view, effects.write, effects.results, urgent)
+            assert outcome == (before, None, [], []), "the inputs cannot wait"
+        return effects
+
+    patch.setattr(Consensus, "step", checked)
+    for delay in (0.0, 0.02):
+        UnevenDisks(0, replace(scenarios.READS, seconds=5.0, delay=delay)).run_fault_phase()
+    return count
+
+
+def test_inputs_that_can_wait_have_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert count_steps_that_could_wait(monkeypatch) > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "bug",
+    [
+        edits(steady.can_wait, "// 2", "// 2 + 1"),
+        edits(steady.can_wait, " or core.log.has_pending", ""),
+        edits(steady.can_wait, " and core.log.stable >= commit_index", ""),
+        edits(steady._acknowledged_index, " and reply.round <= progress.acked_round", ""),
+    ],
+    ids=["a quorum", "the next write", "an entry to apply", "a read"],
+)
+def test_input_that_wrongly_waits_is_detected(monkeypatch: pytest.MonkeyPatch, bug: Change) -> None:
+    bug.plant(monkeypatch)
+    with pytest.raises(AssertionError, match="cannot wait"):
+        count_steps_that_could_wait(monkeypatch)
 
 
 def omits_housekeeping(function: Callable[..., object]) -> Change:

@@ -53,6 +53,11 @@ class Outbox:
     def is_writing(self) -> bool:
         return self._in_flight is not None
 
+    @property
+    def is_holding(self) -> bool:
+        """Whether messages must wait for a write."""
+        return self._required > self._durable
+
     def hold_for_next_write(self) -> None:
         """Hold all later messages until the next write is durable."""
         self._required = self._next

@@ -579,7 +579,7 @@ class Mesh:
     def _on_message(self, bond: Bond, message: BondEvent) -> None:
         if self.bonds.get(bond.remote) is not bond:
             return  # The bond was replaced in the turn in which this message was read.
-        if isinstance(message, StatusRequest | StatusReply):
+        if isinstance(message, (StatusRequest, StatusReply)):
             self.statuses.on_message(bond, message)
         elif isinstance(message, KeyProofs):
             self.keys.on_message(bond, message)

@@ -5,14 +5,16 @@ Theory of operation
 Every event (a message, a completed write, a request) becomes an input in the `CorePort`. The first input
 schedules a *turn* for the next iteration of the event loop. The turn passes everything that has
 accumulated to one `Consensus.step`. Commands that are submitted together therefore share one
-message per follower and one synced write, without a batching timer.
+message per follower and one synced write, without a batching timer. An acknowledgement or a write that
+completes no quorum schedules no turn, and waits for the next one (`Consensus.can_wait`).
 
 The effects of a step are performed in a fixed order:
 
 1. Replies to proposals, so that a batch's index is known before its entries can be applied.
 2. Messages. The core itself holds back those that must wait for the write.
 3. The write.
-4. Applying committed entries, unless a snapshot must be restored first. See `Applier.advance_later`.
+4. Applying committed entries, unless a snapshot must be restored first. See `Applier.advance_later`
+   and `Driver._gathers`.
 
 A turn does only what its inputs call for. It looks at the queues of commands and queries only while
 they hold something. The rest is *housekeeping*: snapshots, machine versions, settings and the
@@ -95,6 +97,9 @@ log = logging.getLogger("mosaik.groups")
 _STEP_BYTES: Final = 128 * 1024
 #: A leader whose write takes this many times as long as the followers' commit hands over.
 _SLOWER: Final = 3
+#: A follower may gather committed entries for this many seconds, up to this count; see `_gathers`.
+_APPLY_DELAY: Final = 0.01
+_APPLY_ENTRIES: Final = 32
 
 
 class Driver:
@@ -126,6 +131,8 @@ class Driver:
         self._source: LogSource
         #: The time of the core's next timer.
         self._core_due = inf
+        #: The time until which committed entries may be gathered.
+        self._gather_until = -inf
         #: The recorded settings and the core's timeouts, from which `CorePort.settings` was derived.
         self._settings: tuple[GroupSettings | None, Timeouts | None] = (None, None)
         #: The cluster id of the core that was detached last.
@@ -149,7 +156,7 @@ class Driver:
             port.activity,
             async_log,
             self._loop,
-            on_persisted=lambda sequence: port.push(Persisted(sequence)),
+            on_persisted=lambda sequence: port.push_progress(Persisted(sequence)),
             on_refused=lambda sequence: port.push(WriteRefused(sequence)),
             free_space=self._snapshots.free_space,
             on_blocked=self._on_write_blocked,
@@ -232,7 +239,7 @@ class Driver:
                     f"{bond.remote.short} sent a message in the name of {envelope.sender}"
                 )
             if port.core is not None and not self._quiescence.is_late_reply(envelope, port.view):
-                port.push(Received(envelope))
+                port.push_progress(Received(envelope))
         elif isinstance(message, (Forward, ForwardAccepted, ForwardRefused)):
             self._requests.on_message(bond, message)
         elif isinstance(message, Receiving | PartialMessage):
@@ -286,15 +293,17 @@ class Driver:
             self._snapshots.poll()
             host.failures.poll()
             host.update_clock()
-        apply_at = self._requests.apply_from(now) if port.has_requests else now
+        view, apply_at = port.view, self._requests.apply_from(now) if port.has_requests else now
         if apply_at > now:
             port.turns.request_by(apply_at)
-        elif port.view is not None and port.view.applicable_index > host.applier.applied:
-            target = self._snapshots.digests.limit(host.failures.limit(port.view))
+        elif view is not None and view.applicable_index > host.applier.applied:
             if keeps_house or not (has_sent or has_written):
-                host.applier.advance(target, turn_start)
-            else:
-                host.applier.advance_later(target, may_skip=has_written and not port.has_requests)
+                host.applier.advance(self._apply_limit(view), turn_start)
+            elif port.has_requests or not self._gathers(view, now):
+                may_skip = has_written and not port.has_requests
+                host.applier.advance_later(self._apply_limit(view), may_skip=may_skip)
+                if not may_skip:
+                    self._gather_until = now + _APPLY_DELAY
         if port.has_requests:
             self._requests.after_step(now)
         host.poll_timers()
@@ -303,6 +312,21 @@ class Driver:
             self._core_due = quiescence.check(idle_core, port.settings, now) or self._core_due
         if self._core_due < port.turns.timer_at:
             port.turns.request_by(self._core_due)
+
+    def _apply_limit(self, view: View) -> int:
+        return self._snapshots.digests.limit(self._host.failures.limit(view))
+
+    def _gathers(self, view: View, now: float) -> bool:
+        """Return True if a follower should apply its few committed entries together with later ones.
+
+        Most of the cost of applying one entry is paid only once for several. No timer is needed: the
+        log has an uncommitted entry, so another message of the leader will cause a turn.
+        """
+        return (
+            now < self._gather_until
+            and view.commit_index < view.last_index < self._host.applier.applied + _APPLY_ENTRIES
+            and not (view.is_leader or self._host.watchers.waiting)
+        )
 
     def _with_gate(self, inputs: list[Input]) -> list[Input]:
         """Prepend the bootstrap gate if it changed, so that the core never acts on a stale one."""

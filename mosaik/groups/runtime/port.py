@@ -90,6 +90,12 @@ class CorePort:
         self.inbox.append(item)
         self.turns.request()
 
+    def push_progress(self, item: Input) -> None:
+        """Pass a message or a completed write to the core. It gets a turn only if it has an effect."""
+        self.inbox.append(item)
+        if self.core is None or not self.core.can_wait(self.inbox):
+            self.turns.request()
+
     def resign(self) -> None:
         """Hand leadership to another voter, if this node is the leader."""
         # A second request would restart the transfer, which would then never try another target.

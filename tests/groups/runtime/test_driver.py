@@ -17,6 +17,7 @@ from mosaik.consensus import (
     EventKind,
     Input,
     Persist,
+    Persisted,
     ReadReady,
     ReadRequest,
     View,
@@ -26,6 +27,7 @@ from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
+from mosaik.groups.runtime import driver
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.machine.apply import AnyMachine
@@ -54,6 +56,8 @@ class ScriptedCore:
     def __init__(self) -> None:
         self.log: list[Entry[Any]] = []
         self.applicable = 0
+        self.is_leader = True
+        self.lets_inputs_wait = False
         self.then: Callable[[Effects, Sequence[Input]], None] | None = None
 
     @property
@@ -61,7 +65,7 @@ class ScriptedCore:
         return View(
             term=1,
             leader=ME,
-            is_leader=True,
+            is_leader=self.is_leader,
             commit_index=self.applicable,
             applicable_index=self.applicable,
             last_index=len(self.log),
@@ -74,6 +78,9 @@ class ScriptedCore:
 
     def entries(self, first: int, last: int) -> list[Entry[Any]]:
         return self.log[first - 1 : last]
+
+    def can_wait(self, inputs: Sequence[Input]) -> bool:
+        return self.lets_inputs_wait
 
     def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
         effects = Effects(deadline=now + 3600)
@@ -266,3 +273,38 @@ async def test_turn_that_writes_applies_at_once_while_request_waits() -> None:
     await harness.run_routine_step(writes=True)
     assert harness.host.applier.applied == 1
     answer.cancel()
+
+
+async def test_input_that_can_wait_is_passed_with_next_step() -> None:
+    harness, passed = await replicating(), list[Input]()
+    await harness.run_routine_step(writes=True)
+    harness.core.lets_inputs_wait = True
+    harness.log.writes.pop()(None)
+    await turns()
+    assert harness.port.inbox == [Persisted(1)]
+    await harness.run_step(lambda effects, inputs: passed.extend(inputs))
+    assert passed == [Persisted(1)]
+
+
+@pytest.mark.parametrize(
+    ("is_leader", "watchers", "limit", "expected"),
+    [
+        (False, 0, 32, [1, 1, 1, 1, 1, 1, 1, 1, 9]),
+        (False, 0, 6, [1, 2, 3, 4, 4, 4, 4, 4, 9]),
+        (False, 1, 32, [1, 2, 3, 4, 5, 6, 7, 8, 9]),
+        (True, 0, 32, [1, 2, 3, 4, 5, 6, 7, 8, 9]),
+    ],
+    ids=["a follower", "many entries", "a watcher", "the leader"],
+)
+async def test_only_unwatched_follower_gathers_few_entries_until_last_is_committed(
+    monkeypatch: pytest.MonkeyPatch, is_leader: bool, watchers: int, limit: int, expected: list[int]
+) -> None:
+    monkeypatch.setattr(driver, "_APPLY_DELAY", inf)
+    monkeypatch.setattr(driver, "_APPLY_ENTRIES", limit)
+    monkeypatch.setattr(BondTable, "send", lambda bonds, messages: None)
+    harness, applied = await replicating(), list[int]()
+    harness.core.is_leader, harness.host.watchers.waiting = is_leader, watchers
+    for _ in expected:
+        await harness.run_routine_step(sends=True)
+        applied.append(harness.host.applier.applied)
+    assert applied == expected
