@@ -116,6 +116,10 @@ async def _serve(config: Config, report: ReportEvent) -> None:
     assert config.group.key_file is not None
     key_file = Path(config.group.key_file)
     key, machine, listener = GroupKey.from_file(key_file), store(), Listener()
+
+    def report_of_ledger(event: str, **fields: object) -> None:
+        report(f"ledger {event}", **fields)
+
     async with Network(config=config) as network:
         report("listening", peer=str(network.peer))
         keys = network.groups().with_key(key).with_state_machine(machine).join()
@@ -124,7 +128,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
         duties = [
             stop.wait(),
             _watch(keys, report),
-            _watch(ledger, lambda event, **fields: report(f"ledger {event}", **fields)),
+            _watch(ledger, report_of_ledger),
             serve_requests(keys, machine, report),
             _produce(network),
             _consume(network, listener),

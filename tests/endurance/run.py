@@ -218,4 +218,5 @@ def _progress(node: ClusterNode) -> ProcessEvent:
     """Return a member's latest report."""
     assert node.is_running, f"{node.name} exited on its own; see its log"
     reports = (each for each in reversed(node.process.events) if each["event"] == "progress")
-    return next(reports, {"ledger": 0, "heard": {}})
+    none_yet: ProcessEvent = {"ledger": 0, "heard": {}}
+    return next(reports, none_yet)

@@ -23,15 +23,16 @@ class Usage(NamedTuple):
 
 class _Rule(NamedTuple):
     summarize: Callable[[Sequence[float]], float]
-    limit: Callable[[float], float]
+    factor: float = 1
+    margin: float = 0
 
 
 # Restarts and pruning make memory and disk saw-toothed, so their peaks are compared. Clients move
 # from member to member with their connections, but a leak would raise the fewest descriptors too.
 _RULES: Final = {
-    "memory": _Rule(max, lambda early: early * 1.05),
-    "descriptors": _Rule(min, lambda early: early + 4),
-    "disk": _Rule(max, lambda early: early * 1.1 + 0.5),
+    "memory": _Rule(max, factor=1.05),
+    "descriptors": _Rule(min, margin=4),
+    "disk": _Rule(max, factor=1.1, margin=0.5),
 }
 
 
@@ -68,5 +69,5 @@ def trends(samples: Mapping[str, Sequence[Usage]]) -> list[Trend]:
         for resource, rule in _RULES.items():
             values = [getattr(usage, resource) for usage in usages]
             early, late = rule.summarize(values[:third]), rule.summarize(values[-third:])
-            found.append(Trend(member, resource, early, late, rule.limit(early)))
+            found.append(Trend(member, resource, early, late, early * rule.factor + rule.margin))
     return found
