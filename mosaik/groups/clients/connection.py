@@ -26,6 +26,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count, groupby, repeat
+from math import inf
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -440,13 +441,16 @@ class ClientConnection:
         applied = self._host.applier.applied
         if self._host.is_rebuilding:  # A refusal would make the client pause its commands too.
             self._start_barrier([(ids, payloads)])
-        elif applied < min_index or self._host.applier.is_suspended:
+            return
+        if applied < min_index or self._host.applier.is_suspended:
             reason = b"the member is rebuilding its state"
             self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))
-        elif (done := self._succeed_all(ids, self._results(payloads), [applied] * len(ids))) < len(
-            ids
-        ):
+            return
+        done = self._succeed_all(ids, self._results(payloads), [applied] * len(ids))
+        if done < len(ids):
             self._steps.appendleft((self._query, (ids[done:], payloads[done:], min_index)))
+        elif done == _STEP_CALLS:
+            self._until = -inf  # Reply now, so that the client works while the next queries run.
 
     def _results(self, payloads: list[bytes]) -> Iterator[Any]:
         """Run queries one by one, as their results are taken."""
@@ -553,7 +557,7 @@ class ClientConnection:
         while steps and self._reply_bytes < BATCH_BYTES and len(replies) < MAX_BATCH:
             step, arguments = steps.popleft()
             step(*arguments)
-            if clock() > until:
+            if clock() > self._until:
                 break
         if self._checked:
             self._propose_checked()
@@ -614,7 +618,7 @@ class ClientConnection:
 
     def end(self) -> None:
         """Send the outcomes that are known and close the link, because the group has ended."""
-        while self.run(float("inf")):
+        while self.run(inf):
             pass
         self._lanes.flush(is_closing=True)
         code = CloseReason.GRACEFUL_SHUTDOWN if self._unanswered else ALL_ANSWERED

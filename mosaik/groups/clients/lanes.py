@@ -66,6 +66,10 @@ class Lanes:
 
     def send(self, frame: bytes) -> None:
         """Send an ordinary frame. These arrive in order."""
+        if not self._queue and self._sent - self._confirmed + len(frame) < _MIN_WINDOW // 4:
+            self._sent += len(frame)  # It fits any window, and needs no confirmation.
+            self._link.send(_HEADER.pack(0, self._received) + frame)
+            return
         self._queue.append(memoryview(frame))
         self._queued += len(frame)
         self.flush()

@@ -103,13 +103,13 @@ class ClientService:
         self._is_scheduled = True
         self._loop.call_soon(self._run_slice)
         if connection.run(time.perf_counter() + SLICE):
-            self._ready[connection] = None
+            self._loop.call_soon(self._schedule, connection)  # Its replies are written first.
 
     def _run_slice(self) -> None:
         until = time.perf_counter() + SLICE
         try:
-            while self._ready:
-                connection, _ = self._ready.popitem(last=False)
+            for _ in range(len(self._ready)):  # One run each, so that its replies are written.
+                connection = self._ready.popitem(last=False)[0]
                 if connection.run(until):
                     self._ready[connection] = None
                 if time.perf_counter() > until:
