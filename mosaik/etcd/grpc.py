@@ -3,11 +3,15 @@
 A stream's window is the largest request, and reopens as the handler takes requests. The connection's window
 reopens at once, so a stream that waits never blocks another. Replies wait for the client's windows and for
 the socket. All that one turn of the event loop produces leaves in one write.
+
+Most calls have one small reply. Its three frames are built here, because h2 needs longer for them than the
+group needs for a put.
 """
 
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
@@ -39,6 +43,10 @@ _FRAME_BYTES: Final = 16 << 10
 _CONNECTION_WINDOW: Final = 4 << 20
 #: Each message is preceded by a flag for compression, and by its length.
 _PREFIX: Final = 5
+#: A frame's header: its length times 256 plus its type, its flags, and its stream (RFC 9113 §4.1).
+_FRAME: Final = struct.Struct(">IBI")
+_DATA, _HEADERS = 0, 1
+_END_STREAM, _END_HEADERS = 1, 4
 
 _BY_PATH: Final = {method.path.encode(): method for method in METHODS.values()}
 _Headers = tuple[tuple[bytes, bytes], ...]
@@ -105,6 +113,8 @@ class GrpcConnection:
         self.h2: Final = _H2(_CONFIG)
         self._writer = writer
         self._serve = serve
+        #: The frames that precede those in h2's buffer.
+        self._output = bytearray()
         self._unwritten = 0
         self._is_flush_due = False
         #: Is pulsed when the client opens a window.
@@ -194,6 +204,30 @@ class GrpcConnection:
             pass  # The stream or the connection is closed already.
         self.flush_soon()
 
+    def try_reply(self, stream: int, data: bytes) -> bool:
+        """Send a whole response on a stream that the client has ended. Return False if it must wait."""
+        h2, size = self.h2, len(data)
+        if self._unwritten > _WRITE_BYTES or size > min(
+            h2.local_flow_control_window(stream), _FRAME_BYTES
+        ):
+            return False
+        headers, trailers = h2.encoder.encode(_RESPONSE), h2.encoder.encode(_OK)
+        frames = (
+            h2.data_to_send(),
+            _FRAME.pack(len(headers) << 8 | _HEADERS, _END_HEADERS, stream),
+            headers,
+            _FRAME.pack(size << 8 | _DATA, 0, stream),
+            data,
+            _FRAME.pack(len(trailers) << 8 | _HEADERS, _END_HEADERS | _END_STREAM, stream),
+            trailers,
+        )
+        self._output += b"".join(frames)
+        h2.outbound_flow_control_window -= size
+        del h2.streams[stream]  # h2 takes a stream that it has forgotten for closed.
+        self._unwritten += size
+        self.flush_soon()
+        return True
+
     async def send_data(self, stream: int, data: bytes) -> None:
         """Send bytes on a stream, as its window and the socket allow."""
         sent = 0
@@ -218,7 +252,7 @@ class GrpcConnection:
 
     def _flush(self) -> None:
         self._is_flush_due = False
-        data = self.h2.data_to_send()
+        data, self._output = self._output + self.h2.data_to_send(), bytearray()
         if not self._writer.is_closing():
             self._writer.write(data)
             self._unwritten = self._writer.transport.get_write_buffer_size()
@@ -234,6 +268,7 @@ class _GrpcCall(Call):
         self._stream = stream
         #: The response headers, until they have been sent.
         self._headers = _RESPONSE
+        self._is_answered = False
         #: The bytes by which the stream's window has shrunk.
         self.received = 0
 
@@ -266,14 +301,21 @@ class _GrpcCall(Call):
         return encode_protobuf(self.method.response, fields, output)
 
     async def _write(self, output: Output) -> None:
+        parts = [b"\0" + output.size.to_bytes(4), *output.parts]
+        if output.size <= _WRITE_BYTES:
+            parts = [b"".join(parts)]
+            is_last = self.is_input_complete and not self.method.is_stream
+            if is_last and self._connection.try_reply(self._stream, parts[0]):
+                self._is_answered = True
+                return
         if self._headers:
             self._connection.h2.send_headers(self._stream, self._headers)
             self._headers = ()
-        parts = [b"\0" + output.size.to_bytes(4), *output.parts]
-        for part in parts if output.size > _WRITE_BYTES else [b"".join(parts)]:
+        for part in parts:
             await self._connection.send_data(self._stream, part)
 
     def _finish(self, status: Status | None) -> None:
         del self._connection.calls[self._stream]
-        is_open = not self.is_input_complete
-        self._connection.finish(self._stream, self._headers, status, is_open=is_open)
+        if not self._is_answered:
+            is_open = not self.is_input_complete
+            self._connection.finish(self._stream, self._headers, status, is_open=is_open)

@@ -14,6 +14,7 @@ import httpx
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
+from h2.exceptions import StreamClosedError
 
 from mosaik import ConsensusConfig, Group, GroupKey, Network
 from mosaik.config import Config
@@ -64,6 +65,11 @@ class Stream:
         self.on_data(b"")
         self.client.flush()
 
+    def end(self) -> None:
+        with suppress(StreamClosedError):  # The server may have refused a large request already.
+            self.client.h2.end_stream(self.id)
+        self.client.flush()
+
     def cancel(self) -> None:
         self.client.h2.reset_stream(self.id)
         self.client.flush()
@@ -103,6 +109,7 @@ class GrpcClient:
     async def call(self, method: str, /, **fields: Any) -> Message:
         stream = self.open(method)
         await stream.send(**fields)
+        stream.end()
         return await stream.receive()
 
     async def watch(self, **fields: Any) -> Stream:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import hpack
 import pytest
+from h2.settings import SettingCodes
 
 from mosaik import ConfigError, GroupKey, Network
 from mosaik.config import Config
@@ -166,6 +167,27 @@ async def test_budget_ends_the_call_that_holds_the_most(
     with pytest.raises(Failed, match=r"^8 .*in pages"):
         await unread.receive()
     await until(lambda: member.front.budget.held == 0)
+
+
+async def test_small_replies_use_the_window_of_the_connection_and_leave_no_stream(
+    member: Member, client: GrpcClient
+) -> None:
+    await client.watch(key=b"other")
+    (watch,) = member.front.budget.calls
+    assert isinstance(watch, grpc._GrpcCall)
+    served = watch._connection.h2
+    await client.call("Put", key=b"k", value=bytes(1000))
+    client.h2.update_settings({SettingCodes.HEADER_TABLE_SIZE: 0})
+    replies = await asyncio.gather(*(client.call("Range", key=b"k") for _ in range(20)))
+    assert {len(each.kvs[0].value) for each in replies} == {1000}
+    assert served.outbound_flow_control_window == client.h2.inbound_flow_control_window
+    assert [each for each in served.streams.values() if each.open] == [served.streams[1]]
+
+
+async def test_small_reply_waits_for_the_window_of_its_stream(client: GrpcClient) -> None:
+    await client.call("Put", key=b"k", value=bytes(1000))
+    client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 100})
+    assert len((await client.call("Range", key=b"k")).kvs[0].value) == 1000
 
 
 async def test_closed_connections_release_their_calls(member: Member) -> None:
