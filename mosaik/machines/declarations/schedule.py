@@ -40,7 +40,13 @@ _MARK: Final = b"\0timers"
 
 
 class FireTimer(
-    msgspec.Struct, Command[None], InternalCommand, frozen=True, tag="@timer", tag_field=NAME_FIELD
+    msgspec.Struct,
+    Command[None],
+    InternalCommand,
+    frozen=True,
+    tag="@timer",
+    tag_field=NAME_FIELD,
+    forbid_unknown_fields=True,  # Otherwise the codec would search every command for unknown fields.
 ):
     """The log entry that runs the command of the timer `key`, if that is the earliest and is due."""
 
