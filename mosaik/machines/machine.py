@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
+
+from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query, describe_misuse
@@ -331,7 +332,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher for the declared state, or None if the class overrides `snapshot`."""
-        return hashlib.sha256() if type(self).snapshot is Machine.snapshot else None
+        return blake3() if type(self).snapshot is Machine.snapshot else None
 
 
 def _tuple_of(*types: Any) -> Any:

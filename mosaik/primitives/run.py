@@ -199,13 +199,14 @@ def _encode(
 ) -> Run:
     count = len(payloads)
     if count == 1:
-        body, checksum = payloads[0], checksums[0]
+        table, body, checksum = b"", payloads[0], checksums[0]
         head = _HEAD.pack(SEAL_VERSION, kind, 0, len(body), first, term, time_ms, previous)
     else:
-        body = struct.pack(f">{count}I", *checksums) + _encode_payloads(payloads)
-        head = _HEAD.pack(RUN_VERSION, kind, count, len(body), first, term, time_ms, previous)
-        checksum = crc32(body, crc32(head))
-    encoded = b"".join((head, checksum.to_bytes(4), body))
+        table, body = struct.pack(f">{count}I", *checksums), _encode_payloads(payloads)
+        length = len(table) + len(body)
+        head = _HEAD.pack(RUN_VERSION, kind, count, length, first, term, time_ms, previous)
+        checksum = crc32(body, crc32(head + table))
+    encoded = b"".join((head, checksum.to_bytes(4), table, body))
     last = first + count - 1
     size = HEADER_SIZE * count + sum(map(len, payloads))
     return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded, size)
@@ -301,14 +302,17 @@ def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
     encoded = blob[offset : offset + size]
     if len(encoded) < size:
         raise Corruption(expected or first, f"truncated: {len(encoded)} of {size} bytes")
-    body = encoded[HEADER_SIZE:]
+    body = memoryview(encoded)[HEADER_SIZE:]
     if crc32(body, crc32(encoded[:36])) != checksum:
         raise Corruption(expected or first, "its checksum does not match its content")
     if expected and first != expected:
         raise Corruption(expected, f"entry {first} is stored at its position")
     kind = _KINDS.get(number)
     if kind is not None and version == SEAL_VERSION and not count:
-        return Run(first, first, term, kind, time_ms, previous, [body], (checksum,), encoded, size)
+        payloads = [encoded[HEADER_SIZE:]]
+        return Run(
+            first, first, term, kind, time_ms, previous, payloads, (checksum,), encoded, size
+        )
     if kind is None or version != RUN_VERSION:
         raise Corruption(first, f"sealed in an unknown format (version {version}, kind {number})")
     checksums, payloads, size = _decode_body(body, first, count)
@@ -316,13 +320,15 @@ def decode_run(blob: bytes, offset: int = 0, *, expected: int = 0) -> Run:
     return Run(first, last, term, kind, time_ms, previous, payloads, checksums, encoded, size)
 
 
-def _decode_body(body: bytes, first: int, count: int) -> tuple[Sequence[int], list[bytes], int]:
+def _decode_body(
+    body: memoryview, first: int, count: int
+) -> tuple[Sequence[int], list[bytes], int]:
     """Return the checksums, the payloads and the `Run.size` of a run whose CRC is valid."""
     if count < 2 or len(body) > RUN_BYTES or first + count > _INDEX_LIMIT:
         raise Corruption(first, f"its run is malformed: {count} entries in {len(body)} bytes")
     try:
         checksums = struct.unpack_from(f">{count}I", body)
-        payloads = _decode_payloads(memoryview(body)[4 * count :])
+        payloads = _decode_payloads(body[4 * count :])
     except (struct.error, msgspec.DecodeError) as error:
         raise Corruption(first, f"its run is malformed: {error}") from error
     size = HEADER_SIZE * count + sum(map(len, payloads))

@@ -39,7 +39,7 @@ BUSY_COMMANDS: Final = 32
 #: With more, the seconds for which it may wait for further commands.
 MAX_FILL_DELAY: Final = 0.02
 #: A batch of this size never waits. Waiting for more would leave the members idle.
-FILLED_COMMANDS: Final = 128
+FILLED_COMMANDS: Final = 256
 
 
 class Batcher:

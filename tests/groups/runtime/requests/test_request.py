@@ -177,7 +177,7 @@ async def test_busy_pipeline_does_not_delay_feed() -> None:
 
 
 async def test_batch_of_filled_size_does_not_wait_for_larger_one_in_flight() -> None:
-    harness = busy_harness(3 * FILLED_COMMANDS)
+    harness = busy_harness(2 * FILLED_COMMANDS)
     submit(harness, FILLED_COMMANDS - 2)
     assert sizes_after_turn(harness) == []
     submit(harness, 1)
