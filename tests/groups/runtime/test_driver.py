@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from operator import attrgetter
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -301,7 +302,7 @@ async def test_only_unwatched_follower_gathers_few_entries_until_last_is_committ
 ) -> None:
     monkeypatch.setattr(driver, "_APPLY_DELAY", inf)
     monkeypatch.setattr(driver, "_APPLY_ENTRIES", limit)
-    monkeypatch.setattr(BondTable, "send", lambda bonds, messages: None)
+    monkeypatch.setattr(BondTable, "send", Mock())
     harness, applied = await replicating(), list[int]()
     harness.core.is_leader, harness.host.watchers.waiting = is_leader, watchers
     for _ in expected:
