@@ -1,20 +1,17 @@
-"""Back up a stopped node, and fetch a backup for a restore. The format is `mosaik.storage.backup`."""
+"""Back up a stopped node. The format is `mosaik.storage.backup`."""
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Generator, Sequence
-from contextlib import aclosing, contextmanager
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 import msgspec
 
 from mosaik.admin.copy import require_finished
-from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress, warn
+from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
-from mosaik.errors import ConfigError, CorruptEntry, StorageUnavailable
+from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
@@ -29,7 +26,7 @@ from mosaik.storage.backup import (
     stream_backup,
     truncate_header,
 )
-from mosaik.storage.backup_location import open_object, parse_location, save_backup
+from mosaik.storage.backup_file import backup_path, write_backup
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log
@@ -38,9 +35,9 @@ from mosaik.storage.store.store import EngineStore
 
 
 class BackupResult(NamedTuple):
-    """A backup's path or URL, its size in bytes, and the logs in it."""
+    """A backup's path, its size in bytes, and the logs in it."""
 
-    path: Path | str
+    path: Path
     size: int
     logs: list[LogHeader]
 
@@ -56,8 +53,8 @@ def back_up_store(
 ) -> BackupResult:
     """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
 
-    ``target`` is a new file, a directory in which to create one, or the URL of either in a snapshot
-    store. With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
+    ``target`` is a new file, or a directory in which to create one.
+    With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
     Later entries are omitted even if they were acknowledged.
     """
     with open_offline(url, data_dir=data_dir) as store:
@@ -78,11 +75,12 @@ def back_up_store(
             raise ConfigError(f"{redacted} holds no logs")
         require_finished(headers, redacted)
         peer = headers[0].identity.peer
+        path = backup_path(target, peer)
         backup_header = BackupHeader.now(redacted, peer, hot=False)
         with progress("backing up", sum(header.count for header in headers)) as advance:
             chunks = stream_backup(backup_header, logs, _inline_runner(advance), files.open)
             chunks = encrypt_backup(keys_in_use().keys, chunks)
-            path, size = run_blocking(lambda: save_backup(target, peer, chunks))
+            size = run_blocking(lambda: write_backup(path, chunks))
     return BackupResult(path, size, headers)
 
 
@@ -136,35 +134,3 @@ def _salvage(
             raise CorruptEntry(first_corrupt, "no intact entry precedes the corruption", url=url)
         warn(f"group {short(group)}: the backup ends at entry {header.last_id.index}")
     return header, log
-
-
-@contextmanager
-def local_backup(
-    location: str | os.PathLike[str], progress: ProgressTracker = no_progress
-) -> Generator[Path]:
-    """Yield the path of a backup. One in a remote store is downloaded to a temporary file first."""
-    source = parse_location(location)
-    if isinstance(source, Path):
-        yield source
-        return
-    store, name = open_object(source)
-
-    async def download(path: Path, advance: ProgressCallback) -> None:
-        try:
-            with path.open("xb") as file:  # This loop has no other work, so it may block.
-                async with aclosing(store.get(name)) as blocks:
-                    async for block in blocks:
-                        advance(file.write(block))
-        except OSError as error:
-            raise StorageUnavailable(
-                f"cannot download the backup to {path}: {error.strerror}; set TMPDIR to a directory "
-                "with enough space"
-            ) from error
-        finally:
-            await store.close()
-
-    with TemporaryDirectory(prefix="mosaik-") as directory:
-        path = Path(directory, name)
-        with progress("downloading", None, "bytes") as advance:
-            run_blocking(lambda: download(path, advance))
-        yield path

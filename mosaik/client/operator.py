@@ -64,7 +64,7 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.storage.backup import verify_stream
-from mosaik.storage.backup_location import save_backup
+from mosaik.storage.backup_file import backup_path, write_backup
 from mosaik.transport.contract import Link, Transport
 
 if TYPE_CHECKING:
@@ -184,13 +184,12 @@ class Operator:
         the backup. The backup appears complete and durable, or not at all.
 
         Args:
-            target: A new file on this host, a directory in which to create one, or the URL of either in
-                a snapshot store, such as ``s3://bucket/backups/``.
+            target: A new file on this host, or a directory in which to create one.
             member: The member to read from, as for `status`.
             on_progress: Called with the number of bytes written since the previous call.
 
         Returns:
-            The backup's path or URL, and its size in bytes.
+            The backup's path, and its size in bytes.
 
         Raises:
             DialError: The member stopped answering before the backup was complete.
@@ -200,11 +199,11 @@ class Operator:
         try:
             contact.link.send(_encode(contact, operations.TakeBackup()))
             async with aclosing(blocks):
-                peer = contact.link.remote
-                location, size = await save_backup(os.fspath(target), peer, blocks, on_progress)
+                path = await asyncio.to_thread(backup_path, target, contact.link.remote)
+                size = await write_backup(path, blocks, on_progress)
         finally:
             contact.link.close()
-        return str(location), size
+        return str(path), size
 
     async def remove(self, member: PeerId | str) -> PeerId:
         """Remove a member that has stopped, and return its id.

@@ -43,7 +43,7 @@ from mosaik.storage.backup import (
     stream_backup,
     truncate_header,
 )
-from mosaik.storage.backup_location import backup_path, write_backup
+from mosaik.storage.backup_file import backup_path, write_backup
 from tests.storage.support import OTHER, PEER, entries, identity
 
 T = TypeVar("T")

@@ -171,7 +171,7 @@ async def backup(operator: Operator, file: str, member: str | None, as_json: boo
 
     The member keeps serving while it sends its snapshot and committed entries, which are verified as they
     arrive. FILE must not exist. If it is a directory, a file named after the member and the time is
-    created in it. It can also be a URL, such as s3://bucket/app.backup.
+    created in it.
 
     The backup is encrypted only if the member has an encryption key. Restore it with `mosaik
     log restore`.

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from os import PathLike
 from pathlib import Path
 from typing import Final
 
 import click
 
-from mosaik.admin.backup import back_up_store, local_backup
+from mosaik.admin.backup import back_up_store
 from mosaik.admin.copy import copy_store
 from mosaik.admin.restore import RestoreResult, restore_store, select_new_clusters
 from mosaik.cli.options import (
@@ -109,7 +108,6 @@ def backup(
     """Back up all logs in the store at URL, with their snapshots, to FILE.
 
     FILE must not exist. If it is a directory, a file named after the node and the time is created in it.
-    It can also be a URL, such as s3://bucket/app.backup, or s3://bucket/backups/ for such a name.
     The backup is encrypted only if there is an encryption key. For a running node, use
     `mosaik backup`.
 
@@ -142,15 +140,8 @@ _NEW_CLUSTER_WARNING: Final = (
 )
 
 
-class _FileOrURL(click.Path):
-    def convert(
-        self, value: str | PathLike[str], param: click.Parameter | None, ctx: click.Context | None
-    ) -> str | bytes | PathLike[str]:
-        return value if "://" in str(value) else super().convert(value, param, ctx)
-
-
 @click.command()
-@click.argument("file", type=_FileOrURL(exists=True, dir_okay=False))
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.argument("url")
 @data_dir_option
 @snapshots_option
@@ -171,7 +162,7 @@ class _FileOrURL(click.Path):
 @encryption_option
 @json_option
 def restore(
-    file: str,
+    file: Path,
     url: str,
     data_dir: Path | None,
     snapshots: str | None,
@@ -181,16 +172,15 @@ def restore(
     allow_group_access: bool,
     as_json: bool,
 ) -> None:
-    """Create a store at URL from the backup in FILE, which can be a URL such as s3://bucket/app.backup.
+    """Create a store at URL from the backup in FILE.
 
     The store belongs to the node whose key is in --data-dir, or else to the node that was backed up. It
     joins its groups as a new replica, and votes only after the leader has promoted it.
     """
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
-    path = click.get_current_context().with_resource(local_backup(file, progress_bar))
     with progress_bar("checking the backup", None) as advance:
-        contents = check_backup(path, advance)
-    if keys_in_use().keys and not is_encrypted(path):
+        contents = check_backup(file, advance)
+    if keys_in_use().keys and not is_encrypted(file):
         print_warning(f"{file} is not encrypted, so the key does not show that it is genuine")
     original_peer = contents.header.peer
     if groups and not new_cluster:
@@ -205,7 +195,7 @@ def restore(
         affected = [f"Forcing a new cluster for group {short(group)}." for group in new_clusters]
         confirm([*affected, *_NEW_CLUSTER_WARNING], "new")
     result = restore_store(
-        path,
+        file,
         contents,
         url,
         data_dir=data_dir,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from pathlib import Path
 
 import msgspec
@@ -24,14 +23,14 @@ from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
 from mosaik.storage import LogIdentity, backup
 from mosaik.storage.backup import LogHeader, read_header
-from mosaik.storage.backup_location import write_backup
+from mosaik.storage.backup_file import write_backup
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.store import EngineStore
 from mosaik.testing import read_log
 from tests.admin.test_copy_and_backup import HEADER, run_inline
 from tests.cli.pruned import CLUSTER_ID, LAST, TIME_MS, Node, spoil
 from tests.cli.stores import corrupt_entries, run_json
-from tests.storage.snapshots.s3_server import SECRET, s3_url, serve_s3
+from tests.storage.snapshots.s3_server import s3_url, serve_s3
 from tests.storage.support import identity
 
 Capsys = pytest.CaptureFixture[str]
@@ -119,7 +118,7 @@ def test_restore_gives_another_node_the_snapshot(
     restore = [
         "log",
         "restore",
-        f"file://{back_up(node)}",
+        str(back_up(node)),
         "sqlite",
         "--data-dir",
         str(other.directory),
@@ -245,28 +244,26 @@ def test_salvage_skips_corrupt_entries_that_snapshot_covers(
 
 
 @pytest.mark.slow
-def test_backup_and_restore_use_object_storage(node: Node, tmp_path: Path, capsys: Capsys) -> None:
+def test_restore_writes_snapshot_to_object_storage(node: Node, tmp_path: Path) -> None:
+    file = str(tmp_path / "app.backup")
+    assert main(["log", "backup", node.url, file]) == 0
     (tmp_path / "s3" / "bucket").mkdir(parents=True)
     other = Node(tmp_path / "other", tmp_path / "s3" / "bucket" / "snapshots")
     with serve_s3(tmp_path / "s3") as endpoint:
-        result = run_json(capsys, "log", "backup", node.url, s3_url(endpoint, "bucket/backups/"))
-        assert SECRET[:6] not in json.dumps(result)
-        (file,) = (tmp_path / "s3" / "bucket" / "backups").iterdir()
-        assert result["file"].startswith(f"s3://bucket/backups/{file.name}?")
-        assert result["bytes"] == file.stat().st_size
-        url = s3_url(endpoint, f"bucket/backups/{file.name}")
-        assert main(["log", "backup", node.url, url]) == 1
-        assert "exists already" in capsys.readouterr().err
         options = [
             "--data-dir",
             str(other.directory),
             "--snapshots",
             s3_url(endpoint, "bucket/snapshots"),
         ]
-        assert main(["log", "restore", s3_url(endpoint, "bucket/none"), "sqlite", *options]) == 1
-        assert main(["log", "restore", url, "sqlite", *options]) == 0
+        assert main(["log", "restore", file, "sqlite", *options]) == 0
         assert main(["log", "verify", "sqlite", *options]) == 0
     other.check()
+
+
+def test_backup_to_url_is_refused(node: Node, capsys: Capsys) -> None:
+    assert main(["log", "backup", node.url, "s3://bucket/app.backup"]) == 1
+    assert "upload it afterwards" in capsys.readouterr().err
 
 
 # -- copy and reset ---------------------------------------------------------------------------------

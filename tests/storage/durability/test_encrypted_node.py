@@ -176,7 +176,7 @@ async def test_no_s3_object_or_temporary_file_holds_the_marker(
     (bucket := tmp_path / "s3" / "bucket").mkdir(parents=True)
     (temporary := tmp_path / "tmp").mkdir()
     with serve_s3(bucket.parent) as endpoint, monkeypatch.context() as patch:
-        snapshots, backup = s3_url(endpoint, "bucket/app"), s3_url(endpoint, "bucket/app.backup")
+        snapshots, backup = s3_url(endpoint, "bucket/app"), tmp_path / "app.backup"
         await fill(old, KEY, snapshots=snapshots)
         await run(
             "log", "backup", "sqlite", backup, "--data-dir", old, "--snapshots", snapshots, key
@@ -188,7 +188,6 @@ async def test_no_s3_object_or_temporary_file_holds_the_marker(
         )
         await require_serves(old, NEW_KEY, KEY, snapshots=snapshots)
     assert [*bucket.rglob(f"*.snap.{NEW_KEY.id}")]
-    assert [*temporary.rglob("app.backup")]
     assert leaks(tmp_path) == []
 
 

@@ -1,0 +1,102 @@
+"""Name the file of a backup, and write it so that it appears complete or not at all."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+from collections.abc import AsyncIterator, Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from mosaik._util.fs import sync_directory
+from mosaik.errors import ConfigError, StorageFull, StorageUnavailable
+from mosaik.primitives.ids import short
+
+_DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+def backup_path(location: str | os.PathLike[str], peer: bytes) -> Path:
+    """Return the absolute ``location`` if it names a file, or a new name in it if it is a directory."""
+    if "://" in os.fspath(location):
+        raise ConfigError("a backup is written to a local file; name one, and upload it afterwards")
+    target = Path(location).absolute()
+    if target.name == "-":
+        raise ConfigError(
+            "a backup cannot be written to standard output; name a file or a directory"
+        )
+    if not target.is_dir():
+        return target
+    timestamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
+    return target / f"mosaik-{short(peer)}-{timestamp}.backup"
+
+
+async def write_backup(
+    path: Path, pieces: AsyncIterator[bytes], report: Callable[[int], None] | None = None
+) -> int:
+    """Write a backup to a new file with mode 0600. The file appears complete and synced, or not at all.
+
+    Until then, its name has the suffix ``.part``. Returns its size in bytes.
+    """
+    partial = path.with_name(path.name + ".part")
+    try:
+        if await asyncio.to_thread(path.exists):
+            raise _already_exists(path)
+        return await _write(partial, path, pieces, report)
+    except FileExistsError as error:
+        raise StorageUnavailable(
+            f"{partial} exists: another backup is being written, or one was killed; "
+            "remove the file if no backup is running"
+        ) from error
+    except OSError as error:
+        if error.errno in _DISK_FULL:
+            raise StorageFull(f"there is no space for the backup at {path}") from error
+        raise StorageUnavailable(f"{path} cannot be written: {error.strerror or error}") from error
+
+
+async def _write(
+    partial: Path, path: Path, pieces: AsyncIterator[bytes], report: Callable[[int], None] | None
+) -> int:
+    import aiofiles
+
+    size = 0
+    async with aiofiles.open(partial, "xb", opener=_open_for_owner) as file:
+        try:
+            async for piece in pieces:
+                await file.write(piece)
+                size += len(piece)
+                if report is not None:
+                    report(len(piece))
+            await file.flush()
+            await asyncio.to_thread(_publish, file.fileno(), partial, path)
+        except BaseException:  # also clean up after a cancellation
+            await asyncio.to_thread(partial.unlink, missing_ok=True)
+            raise
+    return size
+
+
+def _already_exists(path: Path) -> StorageUnavailable:
+    return StorageUnavailable(f"{path} exists already; a backup never overwrites a file")
+
+
+def _open_for_owner(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _publish(descriptor: int, partial: Path, path: Path) -> None:
+    """Sync the file and give it its final name durably, without replacing a file created meanwhile."""
+    os.fsync(descriptor)
+    try:
+        # Unlike a rename, a link fails if the target exists.
+        os.link(partial, path)
+    except FileExistsError as error:
+        raise _already_exists(path) from error
+    except OSError as error:
+        # Some file systems, such as FAT, have no hard links. There a small race is unavoidable.
+        if path.exists():
+            raise _already_exists(path) from error
+        partial.rename(path)
+    else:
+        partial.unlink()
+    sync_directory(path.parent)
