@@ -213,7 +213,7 @@ class _ProgressLines:
 def progress_bar(
     label: str, total: int | None, unit: str = "entries"
 ) -> Generator[Callable[[int], None]]:
-    """Show progress on standard error while the block runs. This is a `ProgressTracker`."""
+    """Show progress on standard error while the block runs."""
     bar = _rich_progress(unit)
     if bar is None:
         yield _ProgressLines(label, total, unit)

@@ -29,7 +29,6 @@ from mosaik.cli.output import (
     print_admin_warnings,
     print_json,
     print_lines,
-    progress_bar,
 )
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
@@ -94,14 +93,12 @@ def plan(
     """
     _require_distinct_urls(urls)
     with _reserve_file(output):
-        with progress_bar("reading the stores", None) as advance:
-            result = make_plan(
-                urls,
-                partial(select_groups, prefix=group),
-                advance,
-                rolled_back=rolled_back,
-                snapshots=snapshots,
-            )
+        result = make_plan(
+            urls,
+            partial(select_groups, prefix=group),
+            rolled_back=rolled_back,
+            snapshots=snapshots,
+        )
         try:
             output.write_bytes(plan_to_bytes(result))
         except OSError as error:
@@ -132,8 +129,7 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool)
     is_chosen = recovery.is_chosen(identify_store(recovery, url))
     if not yes:
         confirm(_consequences(recovery, is_chosen), "recover")
-    with progress_bar("reading the log", None) as advance:
-        changed = apply_plan(recovery, url, advance, snapshots=snapshots)
+    changed = apply_plan(recovery, url, snapshots=snapshots)
     if as_json:
         print_json({"url": redacted, "chosen": is_chosen, "already_applied": not changed})
     elif not changed:
@@ -161,8 +157,7 @@ def repair(urls: tuple[str, ...], snapshots: tuple[str, ...], as_json: bool) -> 
     Exits with status 1 if any corruption remains.
     """
     _require_distinct_urls(urls)
-    with progress_bar("reading the stores", None) as advance:
-        results = repair_stores(urls, advance, snapshots)
+    results = repair_stores(urls, snapshots)
     if not results:
         raise ConfigError("none of these stores holds a log")
     if as_json:

@@ -27,7 +27,6 @@ from mosaik.cli.output import (
     print_json,
     print_lines,
     print_warning,
-    progress_bar,
 )
 from mosaik.errors import ConfigError
 from mosaik.primitives.encryption import keys_in_use
@@ -70,7 +69,6 @@ def copy(
         snapshots=snapshots,
         target_snapshots=to_snapshots,
         decrypt=decrypt,
-        progress=progress_bar,
     )
     entries = {log.identity.group.hex(): log.count for log in result.logs}
     if as_json:
@@ -120,7 +118,6 @@ def backup(
         data_dir=data_dir,
         snapshots=snapshots,
         salvage=salvage,
-        progress=progress_bar,
     )
     total = sum(log.count for log in logs)
     included = sum(log.snapshot is not None for log in logs)
@@ -178,8 +175,7 @@ def restore(
     joins its groups as a new replica, and votes only after the leader has promoted it.
     """
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
-    with progress_bar("checking the backup", None) as advance:
-        contents = check_backup(file, advance)
+    contents = check_backup(file)
     if keys_in_use().keys and not is_encrypted(file):
         print_warning(f"{file} is not encrypted, so the key does not show that it is genuine")
     original_peer = contents.header.peer
@@ -202,7 +198,6 @@ def restore(
         snapshots=snapshots,
         new_clusters=new_clusters,
         allow_group_access=allow_group_access,
-        progress=progress_bar,
     )
     if as_json:
         print_json(_as_json(result))

@@ -181,11 +181,10 @@ def test_interrupt_during_verification_leaves_log_quarantined(
     _, file = make_backup(tmp_path, capsys)
     target = url_of("lmdb", tmp_path)
 
-    @contextmanager
-    def interrupting(what: str, _: int | None) -> Generator[Callable[[int], None]]:
-        yield lambda _: signal.raise_signal(signal.SIGINT) if what == "verifying" else None
+    def interrupt(*_: object) -> None:
+        signal.raise_signal(signal.SIGINT)
 
-    monkeypatch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
+    monkeypatch.setattr("mosaik.storage.store.pool.Store.verify", interrupt)
     assert main(["log", "restore", str(file), target]) == 130
     assert "is incomplete" in capsys.readouterr().err
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
@@ -199,9 +198,9 @@ def test_sigterm_leaves_no_partial_backup(
     url, place = make_store("sqlite", tmp_path), tmp_path / "backups"
     place.mkdir()
 
-    @contextmanager
-    def ending(*_: object) -> Generator[Callable[[int], None]]:
-        yield lambda _: signal.raise_signal(signal.SIGTERM)
+    async def ending(read: Callable[[], object]) -> object:
+        signal.raise_signal(signal.SIGTERM)
+        return read()
 
     before = signal.signal(signal.SIGTERM, signal.SIG_IGN)  # keep pytest alive whatever happens
     keyboard = signal.getsignal(signal.SIGINT)
@@ -209,7 +208,7 @@ def test_sigterm_leaves_no_partial_backup(
         signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr("mosaik.cli.log.transfer.progress_bar", ending)
+            patch.setattr("mosaik.admin.backup._read_inline", ending)
             assert main(["log", "backup", url, str(place / "file")]) == 130
         assert signal.getsignal(signal.SIGTERM) is signal.SIG_IGN
     finally:
