@@ -12,7 +12,6 @@ from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import open_offline
-from mosaik.storage.registry import storage_size
 from mosaik.storage.store.maintenance import InspectedLog, inspect_log, survey_logs
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
@@ -82,12 +81,10 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """A summary of a store. Ids are in hex.
 
-    ``url`` has no password. ``bytes`` is the size of its files, or 0 on a database server.
-    ``corruption`` says why it could not be opened, and is empty if it could.
+    ``url`` has no password. ``corruption`` says why it could not be opened, and is empty if it could.
     """
 
     url: str
-    bytes: int
     peer: str = ""
     store: str = ""
     engine: str = ""
@@ -109,19 +106,17 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
 
     No entry, term or vote is changed, but the engine may run its own crash recovery.
     """
-    size = storage_size(url, data_dir=data_dir)
     try:
         with open_offline(url, data_dir=data_dir) as store:
-            return _store_report(store.shared, size)
+            return _store_report(store.shared)
     except CorruptEntry as error:
-        return StoreReport(url=str(StorageURL.parse(url)), bytes=size, corruption=error.reason)
+        return StoreReport(url=str(StorageURL.parse(url)), corruption=error.reason)
 
 
-def _store_report(store: EngineStore, size: int) -> StoreReport:
+def _store_report(store: EngineStore) -> StoreReport:
     description, record = store.describe(), store.record
     return StoreReport(
         url=description.url,
-        bytes=size,
         peer=record.peer.hex(),
         store=record.store.hex(),
         engine=description.engine,

@@ -69,7 +69,7 @@ def plan_reset(
     manifest = Manifest(data_dir.absolute()) if data_dir is not None else None
     entries = manifest.entries() if manifest is not None else []
     files = partial(SnapshotFiles, url, data_dir, snapshots) if url is not None else None
-    report = StoreReport(url=StorageURL.redact(url) if url else "", bytes=0)
+    report = StoreReport(url=StorageURL.redact(url) if url else "")
     if url is not None and not (manifest and entries and _is_missing(url, manifest.data_dir)):
         report, data_dir = _inspect(url, data_dir)
     logs, entries = _select(report, entries, group)

@@ -123,11 +123,6 @@ class Plugin(ABC, Generic[O]):
             url=str(url),
         )
 
-    def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
-        """Return the disk space that the store's files use, in bytes. It is 0 if that is unknown."""
-        del url, data_dir
-        return 0
-
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.scheme!r})"
 
@@ -231,10 +226,6 @@ class EnginePlugin(Plugin[O]):
             engine = register_engine(self._connect(location, options, display_url))
             stack.callback(close_engine, engine)
             return read_owner(engine, display_url)
-
-    def size(self, url: StorageURL, *, data_dir: Path | None) -> int:
-        files = self._files(url, data_dir)
-        return files.size() if files is not None else 0
 
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
         """Return the local path of a remote store's watermark, or None to keep no watermark.

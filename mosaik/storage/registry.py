@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import cache
 from importlib.metadata import EntryPoint, MetadataPathFinder, entry_points
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -33,18 +33,6 @@ from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import Storage
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, read_options
-
-#: The install command of each built-in backend, for error messages. An installation whose entry
-#: points are older than its code may not know one of these schemes.
-_INSTALL_COMMANDS: Final[Mapping[str, str]] = {
-    "memory": "pip install mosaik-raft",
-    "sqlite": "pip install mosaik-raft",
-    "lmdb": "pip install 'mosaik-raft[lmdb]'",
-    "rocksdb": "pip install 'mosaik-raft[rocksdb]'",
-    "postgresql": "pip install 'mosaik-raft[postgres]'",
-    "mariadb": "pip install 'mosaik-raft[mariadb]'",
-    "python": "pip install mosaik-raft",
-}
 
 
 class Backend(msgspec.Struct, frozen=True, kw_only=True):
@@ -160,12 +148,6 @@ def open_existing(
         return open_storage(where, peer=owner, data_dir=data_dir)
 
 
-def storage_size(where: str | StorageURL, *, data_dir: str | os.PathLike[str] | None = None) -> int:
-    """Return the disk space that a store's files use in bytes, or 0 if that is unknown. Blocks."""
-    plugin, url, _ = _resolve_backend(where)
-    return plugin.size(url, data_dir=_absolute(data_dir))
-
-
 def list_backends() -> list[Backend]:
     """Return every registered backend, sorted by scheme. Imports the backends but not their drivers."""
     result = sorted(_registered(), key=lambda point: (point.name, _source(point)))
@@ -235,12 +217,9 @@ def _find(scheme: str) -> EntryPoint:
     # importlib caches a directory that it failed to list, for example for lack of descriptors, as
     # empty.
     MetadataPathFinder().invalidate_caches()
-    if scheme in _INSTALL_COMMANDS:
-        remedy = f"to add it: {_INSTALL_COMMANDS[scheme]}"
-    else:
-        remedy = f"a package adds one by an entry point in the group {ENTRY_POINTS!r}"
-        if suggestion := nearest(scheme, known):
-            remedy = f"did you mean {suggestion}?"
+    remedy = f"a package adds one by an entry point in the group {ENTRY_POINTS!r}"
+    if suggestion := nearest(scheme, known):
+        remedy = f"did you mean {suggestion}?"
     raise StorageError(
         f"no storage backend is called {scheme!r}; known are {', '.join(known) or 'none'}; {remedy}"
     )
@@ -262,14 +241,9 @@ def _load(point: EntryPoint) -> Plugin[Any]:
         if isinstance(plugin, type):
             plugin = ClassPlugin(point.name, plugin)
     except Exception as error:  # A third-party module may raise anything.
-        hint = (
-            f"; to add what is missing: {_INSTALL_COMMANDS[point.name]}"
-            if point.name in _INSTALL_COMMANDS
-            else ""
-        )
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
-            f"{error}{hint}"
+            f"{error}"
         ) from error
     if not isinstance(plugin, Plugin):
         raise StorageUnavailable(

@@ -9,8 +9,7 @@ directory.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from enum import StrEnum
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
@@ -235,14 +234,6 @@ _SYNC_REMEDY: Final = (
 )
 
 
-def _require_one_of(url: StorageURL, option: str, values: Sequence[str]) -> None:
-    value = url.query[option]
-    if value not in values:
-        raise ConfigError(
-            f"the option {option} of {url} is one of {', '.join(values)}, not {value!r}"
-        )
-
-
 def read_options(url: StorageURL, options: type[O]) -> O:
     """Convert a URL's options into their struct."""
     names = [field.encode_name for field in msgspec.structs.fields(options)]
@@ -253,13 +244,6 @@ def read_options(url: StorageURL, options: type[O]) -> O:
     for field in msgspec.structs.fields(options):
         if field.required and field.encode_name not in url.query:
             raise ConfigError(f"{url.scheme} storage needs the option {field.encode_name!r}")
-        field_type: object = field.type
-        if (
-            isinstance(field_type, type)
-            and issubclass(field_type, StrEnum)
-            and field.encode_name in url.query
-        ):
-            _require_one_of(url, field.encode_name, list(field_type))
     try:
         return msgspec.convert(dict(url.query), options, strict=False, dec_hook=_from_text)
     except (msgspec.ValidationError, ValueError) as error:

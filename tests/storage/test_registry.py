@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib.metadata import EntryPoint
 from pathlib import Path
 
 import pytest
 
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
-from mosaik.storage import Capability, list_backends, open_storage, registry
+from mosaik.storage import Capability, list_backends, open_storage
 from tests.storage.conftest import OpenBackend
 from tests.storage.support import PEER, entries, identity
 
@@ -94,18 +93,6 @@ def test_unknown_scheme_error_suggests_closest_name() -> None:
         open_storage("memori://", peer=PEER)
     with pytest.raises(StorageError, match=r"entry point in the group 'mosaik\.storage'"):
         open_storage("etcd:///x", peer=PEER)
-
-
-def test_unregistered_builtin_scheme_error_gives_install_command(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def none_at_all(**_: str) -> list[EntryPoint]:
-        return []
-
-    monkeypatch.setattr(registry, "entry_points", none_at_all)
-    registry._load_plugin.cache_clear()
-    with pytest.raises(StorageError, match=r"pip install 'mosaik-raft\[lmdb\]'"):
-        open_storage("lmdb", peer=PEER)
 
 
 def test_missing_driver_error_gives_install_command(install: Install, tmp_path: Path) -> None:

@@ -47,14 +47,11 @@ def inspect(url: str, data_dir: Path | None, as_json: bool) -> None:
 
 
 def _store_fields(report: StoreReport) -> _Fields:
-    # A store on a database server has no local files.
-    size: _Fields = [("size", format_size(report.bytes))] if report.bytes else []
     if report.corruption:
-        return [*size, ("corruption", report.corruption)]
+        return [("corruption", report.corruption)]
     return [
         ("node", report.peer[:10]),
         ("store id", report.store),
-        *size,
         ("engine", report.engine),
         ("capabilities", ", ".join(report.capabilities) or "none"),
         ("settings", ", ".join(f"{name}={value}" for name, value in report.settings.items())),

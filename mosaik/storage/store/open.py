@@ -181,14 +181,6 @@ class StoreFiles:
             empty = not (self._engine_files() if self.path.is_dir() else self.path.stat().st_size)
         return probe._replace(missing=f"{self._named} is empty") if empty else probe
 
-    def size(self) -> int:
-        if self._layout is Layout.DIRECTORY:
-            files = [*self.path.rglob("*")]
-        else:
-            # The names of an engine's auxiliary files begin with the name of its main file, as ours do.
-            files = [self.path, *self.path.parent.glob(f"{escape(self.path.name)}[-.]*")]
-        return sum(each.stat().st_blocks * 512 for each in files if each.is_file())
-
 
 def probe_missing_path(probe: Probe, path: Path) -> Probe:
     """Complete the probe of a store whose path does not exist."""

@@ -10,7 +10,6 @@ import pytest
 from mosaik.cli import main
 from mosaik.cli.output import format_fields, printable
 from mosaik.storage import open_storage
-from mosaik.storage.registry import storage_size
 from mosaik.storage.store.open import StoreLock
 from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
 from tests.cli.stores import lose_last_segment, make_store, run_json
@@ -30,7 +29,6 @@ def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, caps
     result = run_json(capsys, "log", "inspect", url)
     assert result["url"] == f"{backend}://{place_of(backend, tmp_path)}"
     assert result["peer"] == PEER.hex()
-    assert result["bytes"] > 1000 * 200
     assert result["corruption"] == ""
     assert "power-safe" in result["capabilities"]
     last = {"term": tail.term, "index": 1000, "checksum": f"{tail.checksum:08x}"}
@@ -72,15 +70,6 @@ def test_inspect_accepts_backend_name_with_data_dir(tmp_path: Path, capsys: Caps
     assert result["logs"][0]["entries"] == 1000
 
 
-def test_storage_size_includes_sidecar_files(tmp_path: Path) -> None:
-    url = make_store("sqlite", tmp_path)
-    before = storage_size(url)
-    (tmp_path / "sqlite.db-wal").write_bytes(bytes(1 << 20))
-    (tmp_path / "sqlite.dbx").write_bytes(bytes(1 << 20))
-    assert storage_size(url) == before + (1 << 20)
-    assert storage_size("memory") == 0
-
-
 def test_inspect_reports_missing_tail_as_corruption(tmp_path: Path, capsys: Capsys) -> None:
     url = make_store("sqlite", tmp_path)
     last = lose_last_segment(tmp_path) - 1
@@ -96,7 +85,6 @@ def test_inspect_reports_why_store_cannot_be_opened(tmp_path: Path, capsys: Caps
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"bad" * 5000)
     result = run_json(capsys, "log", "inspect", url, status=1)
     assert "not an LMDB data file" in result["corruption"]
-    assert result["bytes"]
     assert main(["log", "inspect", url]) == 1
     assert "not an LMDB data file" in capsys.readouterr().out
 
