@@ -44,7 +44,6 @@ from mosaik.transport.identity import KEY_NAME
 @click.option("--to-snapshots", metavar="URL", help="Copy the snapshots to this snapshot store.")
 @click.option("--decrypt", is_flag=True, help="Do not encrypt the copy.")
 @encryption_option
-@json_option
 def copy(
     source: str,
     target: str,
@@ -52,7 +51,6 @@ def copy(
     snapshots: str | None,
     to_snapshots: str | None,
     decrypt: bool,
-    as_json: bool,
 ) -> None:
     """Copy the store at SOURCE to a new store at TARGET.
 
@@ -70,20 +68,10 @@ def copy(
         target_snapshots=to_snapshots,
         decrypt=decrypt,
     )
-    entries = {log.identity.group.hex(): log.count for log in result.logs}
-    if as_json:
-        print_json(
-            {
-                "from": result.source,
-                "to": result.target,
-                "entries": entries,
-                "snapshots": result.snapshots or None,
-            }
-        )
-        return
+    total = sum(log.count for log in result.logs)
     click.echo(
-        f"{result.source} -> {result.target}: copied and verified {sum(entries.values()):,} entries in "
-        f"{format_count(len(entries), 'log')}"
+        f"{result.source} -> {result.target}: copied and verified {total:,} entries in "
+        f"{format_count(len(result.logs), 'log')}"
     )
     if result.snapshots:
         click.echo(f"The copy needs the snapshots in {result.snapshots}.")
@@ -157,7 +145,6 @@ _NEW_CLUSTER_WARNING: Final = (
 @yes_option
 @group_access_option
 @encryption_option
-@json_option
 def restore(
     file: Path,
     url: str,
@@ -167,7 +154,6 @@ def restore(
     groups: tuple[str, ...],
     yes: bool,
     allow_group_access: bool,
-    as_json: bool,
 ) -> None:
     """Create a store at URL from the backup in FILE.
 
@@ -199,10 +185,7 @@ def restore(
         new_clusters=new_clusters,
         allow_group_access=allow_group_access,
     )
-    if as_json:
-        print_json(_as_json(result))
-    else:
-        print_lines(_lines(result, original_peer))
+    print_lines(_lines(result, original_peer))
 
 
 def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:
@@ -217,17 +200,3 @@ def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:
             yield f"  snapshot up to entry {log.snapshot.last_included.index} in {result.snapshots}"
         if not log.hard_state.cluster_id:
             yield "  this group was never bootstrapped, so it had no acknowledged entries"
-
-
-def _as_json(result: RestoreResult) -> dict[str, object]:
-    logs = [
-        {
-            "group": log.identity.group.hex(),
-            "entries": log.count,
-            "snapshot": log.snapshot.last_included.index if log.snapshot else None,
-            "store": log.hard_state.store.hex(),
-            "cluster_id": log.hard_state.cluster_id.hex(),
-        }
-        for log in result.logs
-    ]
-    return {"url": result.url, "peer": result.peer.hex(), "logs": logs}

@@ -89,10 +89,10 @@ def test_round_trip_between_backends_preserves_log(
     before = content(first)
     # The data directory holds the watermark of a store on a server.
     copy = ("log", "copy", "--data-dir", str(tmp_path / "node"))
-    result = run_json(capsys, *copy, first, second)
-    assert result["entries"] == {IDENTITY.group.hex(): 998}
+    assert main([*copy, first, second]) == 0
+    assert "copied and verified 998 entries in 1 log" in capsys.readouterr().out
     assert content(second) == before
-    run_json(capsys, *copy, second, third)
+    assert main([*copy, second, third]) == 0
     assert content(third) == before
 
 
