@@ -48,7 +48,11 @@ def test_check_exits_with_status_one_on_failed_rule(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A store whose writes always fail cannot pass a rule that appends."""
-    monkeypatch.setattr("mosaik.testing.faults.read_faults", lambda _: DiskFaults(full=True))
+
+    def always_full(_: object) -> DiskFaults:
+        return DiskFaults(full=True)
+
+    monkeypatch.setattr("mosaik.testing.faults.read_faults", always_full)
     url = "switched+memory://{dir}"
     assert main(["storage", "check", url, "--only", "LOG-02"]) == 1
     out = capsys.readouterr().out
