@@ -26,10 +26,11 @@ from mosaik.errors import CommandFailed, LeaseLost
 from mosaik.machines.events import Event, Item
 from mosaik.machines.key_value import Delete, Get, Put
 from mosaik.testing import Cluster, ClusterNode, Recorder
-from mosaik.testing.linearizability import KeyValueModel, assert_linearizable
+from mosaik.testing.linearizability import assert_linearizable
 from mosaik.transport.tls import TlsTransport
 from tests.endurance.machines import Ledger, store
 from tests.endurance.member import LEDGER
+from tests.testing.linearizability.key_value_model import KeyValueModel
 
 __all__ = ["TIMEOUT", "Mirror", "Site", "Workload", "connect", "until"]
 
