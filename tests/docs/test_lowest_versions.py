@@ -17,7 +17,8 @@ PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 
 def lowest_versions() -> list[str]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    extras = [each for extra in project["optional-dependencies"].values() for each in extra]
+    optional = project["optional-dependencies"].values()
+    extras = [each.partition(";")[0] for extra in optional for each in extra]
     declared = {each for each in project["dependencies"] + extras if not each.startswith("mosaik")}
     assert all(re.fullmatch(r"[\w\[\]-]+>=[\d.]+", each) for each in declared), declared
     return sorted(each.replace(">=", "==") for each in declared)
