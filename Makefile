@@ -12,7 +12,7 @@ DEV_STAMP := $(VENV)/.dev-$(KEY)
 DOCS_STAMP := $(VENV)/.docs-$(KEY)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-all test-etcd check fix docs bench simulate cards soak clean
+.PHONY: help demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards soak clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -20,6 +20,7 @@ help:
 	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
 	@echo "make test-all          run both"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
+	@echo "make test-release      install the wheel and the source archive, and validate the deployment files"
 	@echo "make check             check format, lint, types and imports; changes nothing"
 	@echo "make fix               format the code and apply safe lint fixes"
 	@echo "make docs              build the documentation site into .mosaik/site"
@@ -46,6 +47,10 @@ test-all: $(DEV_STAMP)
 # A test whose program is missing is skipped, and says how to install it. The files with_*.py run only here.
 test-etcd: $(DEV_STAMP)
 	@$(BIN)/python -m pytest -q -rfEs -o python_files='test_*.py with_*.py' tests/etcd $(ARGS)
+
+# It needs the package index, and the oldest and the newest supported Python on the path.
+test-release: $(DEV_STAMP)
+	@$(BIN)/python -m pytest -v -rfEsP tests/deploy/with_*.py tests/deploy/test_files.py $(ARGS)
 
 # Every check runs, so that one failure does not hide the next. mypy runs beside the others.
 check: $(DEV_STAMP)

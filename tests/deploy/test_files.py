@@ -1,4 +1,4 @@
-"""The files in deploy/ pass the validators that are installed."""
+"""The files in deploy/, and the workflow for GitHub, pass the validators that are installed."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from tests.deploy.hosts import DEPLOY, require_program
 from tests.docs.pages import ROOT
 
 VALIDATORS = {
+    "actionlint": ["../.github/workflows/ci.yml"],
     "hadolint": ["docker/Dockerfile"],
     "docker-compose": ["-f", "docker/compose.yaml", "config", "--quiet"],
     "kubernetes-validate": ["--strict", "--quiet", "kubernetes/mosaik.yaml"],
