@@ -25,6 +25,7 @@ from bench.clients import crowd, failover, locks, startup
 from bench.groups import flood
 from bench.groups.compare import Comparison, Failure, compare
 from bench.groups.on_etcd import Etcd
+from bench.groups.on_floor import Floor
 from bench.groups.on_mosaik import Mosaik, MosaikFront
 from bench.groups.on_pysyncobj import PySyncObj
 from bench.groups.system import System, Workload
@@ -49,6 +50,7 @@ RIVALS: dict[str, Callable[[], System]] = {
     "etcd": Etcd,
     "pysyncobj-tuned": lambda: PySyncObj("tuned"),
     "pysyncobj": lambda: PySyncObj("defaults"),
+    "floor": Floor,
 }
 CHART = [WORKLOADS[name] for name in ("put-256", "get-256", "put-1")]
 #: The one-way network delay of the ``delay`` part, in seconds.

@@ -12,8 +12,8 @@ from bench.groups.system import Workload
 __all__ = ["run"]
 
 _WORKLOADS: Final = (
-    Workload("put", 256, is_random=True),
-    Workload("put", 256, 4096, is_random=True),
+    Workload("put", 256),
+    Workload("put", 256, 4096),
 )
 
 
@@ -41,7 +41,7 @@ async def run(storage: str, *, runs: int, seconds: float) -> str:
         ]
         ratio = median(on / off for off, on in zip(*rates, strict=True))
         lines.append(
-            f"| values of {len(workload.value):,} bytes | {median(rates[0]):,.0f} "
+            f"| values of {workload.value_size:,} bytes | {median(rates[0]):,.0f} "
             f"| {median(rates[1]):,.0f} | {cpu[0]:.1f} | {cpu[1]:.1f} | {ratio:.3f} |"
         )
     return "\n".join([*lines, "", f"The ratio of the rates is the median of {runs} pairs of runs."])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -24,14 +24,16 @@ class ClientFailed(RuntimeError):
     """A client process failed. The message ends with its error output."""
 
 
-async def run_client(result: type[T], module: str, *arguments: str) -> T:
+async def run_client(
+    result: type[T], module: str, *arguments: str, wrapper: Sequence[str] = ()
+) -> T:
     """Run a client module in its own process, and parse the result on its last line of output.
 
     Raises:
         ClientFailed: The client failed.
     """
     child = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", module, *arguments),
+        *(*wrapper, sys.executable, "-m", module, *arguments),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,

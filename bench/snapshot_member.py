@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from bench.groups.on_mosaik import NETWORK
+from bench.groups.mosaik_client import NETWORK
 from mosaik import ConsensusConfig, Group, GroupKey, Network, QueryOffline, SnapshotPolicy
 from mosaik.cli.node.run import run_async
 from mosaik.groups import Observer

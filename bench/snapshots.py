@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import mean
 from typing import Any, Final, NamedTuple
 
-from bench.groups.on_mosaik import NETWORK
+from bench.groups.mosaik_client import NETWORK
 from bench.load import KEYS, VALUE
 from bench.processes import run_client
 from bench.snapshot_member import Join, LongestStall, WatchedMap, peak_memory

@@ -64,7 +64,7 @@ async def test_grpc_client_writes_distinct_keys_and_reports_refused_call(tmp_pat
 async def test_compare_lists_failed_measurement_and_continues_on_new_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    system = Mock(start=AsyncMock(), stop=AsyncMock(), runs_all=True)
+    system = Mock(start=AsyncMock(), stop=AsyncMock())
     system.name = "stalls"
     small, large, read = Workload("put", 1), Workload("put", 1, 4096), Workload("get", 1)
 

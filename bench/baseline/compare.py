@@ -4,50 +4,81 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import product
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
-from bench.processes import NotRun
+from bench import many_groups
+from bench.baseline import counted
+from bench.groups.compare import measure, running
+from bench.groups.on_mosaik import Mosaik
+from bench.groups.system import Workload
+from bench.groups.tables import describe
+from bench.processes import NotRun, cpu_seconds, resident_mib
 from bench.report import ROOT
 from mosaik import GroupKey
-from mosaik.testing import Process, free_ports
+from mosaik.testing import Cluster, Process, free_ports
 
 __all__ = ["COMMIT", "run"]
 
-#: The last commit that handled each command on its own.
-COMMIT: Final = "c5c3b5e"
-_OUTSTANDING: Final = (1, 256, 1000)
+#: A commit that handled each call of a client on its own, and left the leaders of many groups on one node.
+COMMIT: Final = "4ad19bdf"
+_SEQUENTIAL: Final = Workload("put", 1)
+_SATURATING: Final = Workload("put", 1000)
+_WORKLOADS: Final = (
+    *(_SEQUENTIAL, Workload("put", 256), _SATURATING, Workload("get", 256)),
+    *(Workload("handle", 256), Workload("lock", 4), Workload("put", 256, 4096)),
+)
 _REPLAYED: Final = 300_000
+
+_Figures = dict[str, float]
+
+
+class _Version(NamedTuple):
+    """What a measurement needs. ``wrapper`` is the command prefix that selects the version."""
+
+    wrapper: Sequence[str]
+    storage: str
+    seconds: float
+    directory: Path
 
 
 async def run(storage: str, *, commit: str, runs: int, seconds: float) -> str:
     """Measure both versions in turn, ``runs`` times, and return a table of the medians."""
-    rates: defaultdict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
+    figures: defaultdict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
+    parts = [_key_value, _typed, _many_groups, _observer, _replay, _start]
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         try:
-            versions = (_install(Path(name), commit), ROOT)
+            sources = (_install(Path(name), commit), ROOT)
         except NotRun as reason:
             return f"Not run: {reason}"
-        for number, side in ((n, each) for n in range(runs) for each in (0, 1)):
-            directory = Path(name, f"run-{number}-{side}")
-            directory.mkdir()
-            GroupKey.generate().write_file(directory / "group.key")
-            measured = await _observer(versions[side], directory, storage, seconds)
-            measured["entries replayed"] = await _replay(versions[side], directory, storage)
-            for what, rate in measured.items():
-                rates[what][side].append(rate)
-    lines = [f"| per second, {storage} | commit {commit} | now | ratio |", "|---|--:|--:|--:|"]
-    for what, sides in rates.items():
+        for part, side in product([*parts * runs, _counts], (0, 1)):
+            with tempfile.TemporaryDirectory(dir=name) as directory:
+                version = _Version(_wrapper(sources[side]), storage, seconds, Path(directory))
+                GroupKey.generate().write_file(version.directory / "group.key")
+                for what, figure in (await part(version)).items():
+                    figures[what][side].append(figure)
+                    print(f"{(commit, 'now')[side]}: {what}: {figure:,.2f}", file=sys.stderr)
+    lines = [f"| {storage} | commit {commit} | now | ratio |", "|---|--:|--:|--:|"]
+    for what, sides in figures.items():
         before, now = map(median, sides)
-        lines.append(f"| {what} | {before:,.0f} | {now:,.0f} | {now / before:.2f} |")
+        places = 2 if before < 20 else 0
+        lines.append(f"| {what} | {before:,.{places}f} | {now:,.{places}f} | {now / before:.2f} |")
     return "\n".join(lines)
+
+
+def _wrapper(source: Path) -> list[str]:
+    # Both versions may cache their bytecode, and neither imports from the working directory.
+    path = f"PYTHONPATH={source}{os.pathsep}{ROOT}"
+    return ["env", "-u", "PYTHONDONTWRITEBYTECODE", "PYTHONSAFEPATH=1", path]
 
 
 def _install(directory: Path, commit: str) -> Path:
@@ -62,13 +93,92 @@ def _install(directory: Path, commit: str) -> Path:
     return target
 
 
+async def _key_value(version: _Version) -> _Figures:
+    system = Mosaik(version.storage, wrapper=version.wrapper)
+    async with running(system, 0):
+        figures = {"Memory of an idle member, MiB": max(map(resident_mib, system.pids))}
+        for workload in _WORKLOADS:
+            sample, _, memory = await measure(system, workload, version.seconds)
+            if workload == _SEQUENTIAL:
+                figures[f"{describe(workload)}: p50, ms"] = sample.p50
+            else:
+                figures[f"{describe(workload)}, per second"] = sample.rate
+            if workload == _SATURATING:
+                figures["Memory of a member after those, MiB"] = memory
+    return figures
+
+
+async def _typed(version: _Version) -> _Figures:
+    machine = "bench.groups.mosaik_client:Table"
+    system = Mosaik(version.storage, machine=machine, wrapper=version.wrapper)
+    figures: _Figures = {}
+    async with running(system, 0):
+        for workload in Workload("call", 256), Workload("call", 1000):
+            result = await measure(system, workload, version.seconds)
+            figures[f"{describe(workload)}, per second"] = result.sample.rate
+    return figures
+
+
+async def _many_groups(version: _Version) -> _Figures:
+    rate = await many_groups.put_rate(version.storage, version.seconds, version.wrapper)
+    return {"Puts to 100 groups, 1,000 in flight in total, per second": rate}
+
+
+async def _start(version: _Version) -> _Figures:
+    cluster = Cluster(version.directory, nodes=1, storage=version.storage, wrapper=version.wrapper)
+    node = cluster.nodes[0]
+    async with cluster:
+        await cluster.wait_online()
+        await node.restart()
+        listening = cpu_seconds([node.process.pid])
+        await cluster.wait_online()
+        online = cpu_seconds([node.process.pid])
+    return {
+        "Restart of a node until it listens, CPU seconds": listening,
+        "The same until it is online": online,
+    }
+
+
+async def _counts(version: _Version) -> _Figures:
+    """Count what all three members do for one sequential put. Counting slows them down."""
+    wrapper = [*version.wrapper, f"{counted.DIRECTORY}={version.directory}"]
+    system = Mosaik(version.storage, machine=f"{counted.__name__}:key_value", wrapper=wrapper)
+
+    def read() -> list[int]:
+        counters = [counted.read(version.directory, pid) for pid in system.pids]
+        return list(map(sum, zip(*counters, strict=True)))
+
+    async with running(system, 0):
+        before = read()
+        puts = (await measure(system, _SEQUENTIAL, version.seconds)).sample.completed
+        counts = zip(counted.COUNTERS, before, read(), strict=True)
+        figures = {name: (last - first) / puts for name, first, last in counts}
+    if shutil.which("strace"):
+        figures["system calls"] = await _system_calls(version)
+    return {f"One sequential put, all members: {name}": each for name, each in figures.items()}
+
+
+async def _system_calls(version: _Version) -> float:
+    system, report = Mosaik(version.storage, wrapper=version.wrapper), version.directory / "calls"
+    async with running(system, 0):
+        command = ["strace", "-cfqq", "-U", "calls", "-o", str(report)]
+        strace = await asyncio.create_subprocess_exec(*command, *(f"-p{n}" for n in system.pids))
+        try:
+            puts = (await measure(system, _SEQUENTIAL, version.seconds)).sample.completed
+        finally:
+            strace.terminate()
+            await strace.wait()
+    return int(report.read_text().split()[-2]) / puts
+
+
 @asynccontextmanager
 async def _node(
-    version: Path, role: str, directory: Path, storage: str, addresses: Sequence[str]
+    version: _Version, role: str, name: str, addresses: Sequence[str]
 ) -> AsyncGenerator[Process]:
-    command = [sys.executable, "-P", "-m", "bench.baseline.node", role, str(directory), storage]
-    environ = {"PYTHONPATH": f"{version}{os.pathsep}{ROOT}"}
-    process = Process([*command, *addresses], log=directory.with_suffix(".log"), environ=environ)
+    directory = version.directory / name
+    storage = "memory" if role == "observer" else version.storage
+    command = [*version.wrapper, sys.executable, "-m", "bench.baseline.node", role, str(directory)]
+    process = Process([*command, storage, *addresses], log=directory.with_suffix(".log"))
     await process.start()
     try:
         yield process
@@ -76,30 +186,25 @@ async def _node(
         await process.kill()
 
 
-async def _observer(
-    version: Path, directory: Path, storage: str, seconds: float
-) -> dict[str, float]:
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
+async def _observer(version: _Version) -> _Figures:
+    addresses, seconds = [f"127.0.0.1:{port}" for port in free_ports(4)], version.seconds
     async with AsyncExitStack() as stack:
         nodes: list[Process] = []
         for number, address in enumerate(addresses):
-            role, store = ("voter", storage) if number < 3 else ("observer", "memory")
-            dialled = [address, *addresses[:number]]
-            node = _node(version, role, directory / f"node-{number}", store, dialled)
+            role = "voter" if number < 3 else "observer"
+            node = _node(version, role, f"node-{number}", [address, *addresses[:number]])
             nodes.append(await stack.enter_async_context(node))
         await asyncio.gather(*(each.request("online", timeout=60) for each in nodes))
-        return {
-            f"puts through an observer, {count:,} in flight": await nodes[3].request(
-                "load", outstanding=count, seconds=seconds, timeout=seconds + 60
-            )
-            for count in _OUTSTANDING
-        }
+        rate = await nodes[3].request(
+            "load", outstanding=256, seconds=seconds, timeout=seconds + 60
+        )
+    return {"`Group.execute` on an observer, 256 in flight, per second": rate}
 
 
-async def _replay(version: Path, directory: Path, storage: str) -> float:
-    arguments = (version, "alone", directory / "alone", storage, ["127.0.0.1:0"])
-    async with _node(*arguments) as node:
+async def _replay(version: _Version) -> _Figures:
+    async with _node(version, "alone", "alone", ["127.0.0.1:0"]) as node:
         await node.request("online", timeout=60)
         index = await node.request("fill", count=_REPLAYED, timeout=300)
-    async with _node(*arguments) as node:
-        return float(await node.request("replayed", index=index, timeout=300))
+    async with _node(version, "alone", "alone", ["127.0.0.1:0"]) as node:
+        rate = await node.request("replayed", index=index, timeout=300)
+    return {"Entries replayed, per second": rate}

@@ -16,9 +16,8 @@ from typing import Any
 
 import uvloop
 
-import mosaik
 from bench.load import KEYS, VALUE, ClosedLoop, key_names
-from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Group, GroupKey, Network, SnapshotPolicy
 from mosaik.groups.config import Observer
 from mosaik.machines import Map
 
@@ -65,8 +64,8 @@ async def _serve(role: str, directory: str, storage: str, listen: str, *bootstra
     key = GroupKey.from_file(Path(directory).with_name("group.key"))
     async with Network("baseline", data_dir=directory, listen=listen, bootstrap=bootstrap) as node:
         builder = node.groups().with_key(key).with_consensus_config(_CONFIGS[role])
-        if role == "alone" and hasattr(mosaik, "SnapshotPolicy"):  # Keep the whole log for replay.
-            builder = builder.with_snapshots(mosaik.SnapshotPolicy(enabled=False))
+        if role == "alone":  # Keep the whole log for replay.
+            builder = builder.with_snapshots(SnapshotPolicy(enabled=False))
         stage = builder.with_state_machine(Map(str, str)).with_log_storage(storage)
         async with stage.join() as group:
             operations: dict[str, Any] = {

@@ -110,8 +110,7 @@ async def compare(
         return f"{workload}: {result.sample.rate:,.0f}/s"
 
     for number, system in ((n, each) for n in range(1, runs + 1) for each in systems):
-        offered = [each for each in workloads if system.runs_all or each.is_small_put]
-        steps: list[Workload | None] = [*offered, None] if kill else [*offered]
+        steps = list(filter(system.offers, [*workloads, None] if kill else workloads))
         while steps and system.name not in comparison.not_run:
             try:
                 async with running(system, delay):
@@ -150,7 +149,8 @@ async def measure(system: System, workload: Workload, seconds: float) -> Measure
     """Run a workload from a new client process that is connected to the leader."""
     target = system.target([system.addresses[await system.leader()]])
     before = cpu_seconds(system.pids)
-    sample = await run_client(Sample, _CLIENT, "load", _json(target), _json(workload), str(seconds))
+    arguments = "load", _json(target), _json(workload), str(seconds)
+    sample = await run_client(Sample, _CLIENT, *arguments, wrapper=target.wrapper)
     cpu = cpu_seconds(system.pids) - before
     return Measurement(sample, cpu, max(map(resident_mib, system.pids)))
 

@@ -19,7 +19,8 @@ from typing import Final
 
 from bench.groups.client import WARM_UP
 from bench.groups.compare import Measurement
-from bench.groups.on_mosaik import Mosaik, connect
+from bench.groups.mosaik_client import connect
+from bench.groups.on_mosaik import Mosaik
 from bench.groups.relay import direct_routes
 from bench.groups.system import Workload
 from bench.load import ClosedLoop

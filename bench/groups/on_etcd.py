@@ -27,13 +27,15 @@ _STREAMS: Final = 64
 class Etcd:
     """Three members with default settings, which sync every append. They use no TLS."""
 
-    runs_all = True
-
     def __init__(self) -> None:
         self.name = "etcd"
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self._members: list[asyncio.subprocess.Process] = []
+
+    def offers(self, workload: Workload | None) -> bool:
+        """It runs everything."""
+        return True
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three members. Each has one route for its peers and one for clients."""
@@ -99,8 +101,11 @@ async def _start_member(
 @asynccontextmanager
 async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
     """Connect to the first member. Its reads are linearizable by default."""
-    method, fields = ("Put", [workload.value]) if workload.operation == "put" else ("Range", [])
-    requests = [GrpcConnection.request(key.encode(), *fields) for key in key_names()]
+    keys = [key.encode() for key in key_names()]
+    if workload.operation == "put":
+        method, requests = "Put", list(map(GrpcConnection.request, keys, workload.values()))
+    else:
+        method, requests = "Range", list(map(GrpcConnection.request, keys))
     host, port = target.addresses[0].split(":")
     count = -(-workload.outstanding // _STREAMS)
     create = partial(GrpcConnection, f"/etcdserverpb.KV/{method}", done)

@@ -2,49 +2,54 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import asynccontextmanager
-from functools import partial
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from time import perf_counter
-from typing import Any, Final
+from typing import Any
 
 import mosaik
-from bench.groups import on_etcd
-from bench.groups.system import Done, Route, Send, Target, Workload
-from bench.load import KEYS, key_names
-from mosaik import Client, EncryptionKey, GroupKey
-from mosaik.machines import KeyValue
-from mosaik.machines.key_value import Get, Put
+from bench.groups import mosaik_client, on_etcd
+from bench.groups.system import Route, Target, Workload
+from mosaik import EncryptionKey
 from mosaik.testing import Cluster, ClusterNode, free_ports
 
-__all__ = ["NETWORK", "Mosaik", "MosaikFront", "connect", "enable_monitoring", "monitoring_url"]
-
-NETWORK: Final = "mosaik-bench"
+__all__ = ["Mosaik", "MosaikFront", "enable_monitoring", "monitoring_url"]
 
 
 class Mosaik:
     """Three nodes on one storage backend, with default settings."""
 
-    runs_all = True
     cluster: Cluster
 
-    def __init__(self, storage: str, *, monitoring: bool = False, encrypted: bool = False) -> None:
+    def __init__(
+        self,
+        storage: str,
+        *,
+        monitoring: bool = False,
+        encrypted: bool = False,
+        machine: str = "mosaik.machines:KeyValue",
+        wrapper: Sequence[str] = (),
+    ) -> None:
         self.name = f"mosaik {mosaik.__version__}, {storage}"
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self._storage = storage
         self._monitoring = monitoring
         self._encrypted = encrypted
+        self._machine = machine
+        self._wrapper = wrapper
+
+    def offers(self, workload: Workload | None) -> bool:
+        """It runs everything."""
+        return True
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three nodes, and wait until they are online."""
         self.cluster = Cluster(
             directory,
             storage=self._storage,
-            network=NETWORK,
-            machine="mosaik.machines:KeyValue",
+            network=mosaik_client.NETWORK,
+            machine=self._machine,
+            wrapper=self._wrapper,
         )
         self._configure(routes)
         await self.cluster.start()
@@ -70,7 +75,8 @@ class Mosaik:
 
     def target(self, addresses: list[str]) -> Target:
         """Return the target of a client, with the path of the group key."""
-        return Target(__name__, addresses, {"key": str(self.cluster.directory / "group.key")})
+        options = {"key": str(self.cluster.directory / "group.key")}
+        return Target(mosaik_client.__name__, addresses, options, self._wrapper)
 
     async def stop(self) -> None:
         """Kill the nodes."""
@@ -98,26 +104,6 @@ class MosaikFront(Mosaik):
 def _network_settings(route: Route, addresses: list[str]) -> Mapping[str, Any]:
     others = [each for each in addresses if each != route.public]
     return {"listen": route.listen, "advertise": [route.public], "bootstrap": others}
-
-
-@asynccontextmanager
-async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
-    """Connect a client. Each operation is one call with its own future."""
-    key, keys, value = GroupKey.from_file(target.options["key"]), key_names(), workload.value
-
-    def on_done(started: float, pending: asyncio.Future[Any]) -> None:
-        done(started, pending.exception() is None)
-
-    def put(number: int) -> None:
-        callback = partial(on_done, perf_counter())
-        client.execute(Put(keys[number % KEYS], value)).add_done_callback(callback)
-
-    def get(number: int) -> None:
-        callback = partial(on_done, perf_counter())
-        client.query(Get(keys[number % KEYS])).add_done_callback(callback)
-
-    async with Client(NETWORK, bootstrap=target.addresses, key=key, machine=KeyValue()) as client:
-        yield put if workload.operation == "put" else get
 
 
 def enable_monitoring(cluster: Cluster) -> Cluster:

@@ -34,14 +34,16 @@ _PROFILES: Final[dict[str, dict[str, Any]]] = {
 class PySyncObj:
     """Three members whose journal is on disk but never synced. ``profile`` names their settings."""
 
-    runs_all = False
-
     def __init__(self, profile: str) -> None:
         self.name = f"PySyncObj, {profile}"
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self._profile = profile
         self._members: list[Process] = []
+
+    def offers(self, workload: Workload | None) -> bool:
+        """It has no linearizable reads, and runs only the puts of small values."""
+        return workload is None or (workload.operation == "put" and workload.value_size < 1024)
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three members, and wait until they are ready."""
@@ -92,13 +94,15 @@ def _node(own: str | None, partners: Sequence[str], **settings: Any) -> tuple[An
 async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
     """Start a read-only node. It calls ``done`` on its own thread."""
     node, values = _node(None, target.addresses, **_PROFILES[target.options["profile"]])
-    keys, value = key_names(), workload.value
+    keys, data = key_names(), workload.values()
 
     def on_done(started: float, _: object, error: int) -> None:
         done(started, not error)
 
     def put(number: int) -> None:
-        values.set(keys[number % KEYS], value, callback=partial(on_done, perf_counter()))
+        values.set(
+            keys[number % KEYS], data[number % KEYS], callback=partial(on_done, perf_counter())
+        )
 
     try:
         yield put

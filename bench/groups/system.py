@@ -9,6 +9,8 @@ from typing import Literal, NamedTuple, Protocol
 
 import msgspec
 
+from bench.load import KEYS
+
 __all__ = ["Done", "Route", "Send", "System", "Target", "Workload"]
 
 #: Starts the operation with this number.
@@ -18,22 +20,20 @@ Done = Callable[[float, bool], None]
 
 
 class Workload(msgspec.Struct, frozen=True):
-    """Puts or linearizable gets, with a fixed number in flight and values of a size in bytes."""
+    """One operation, with a fixed number in flight and values of a size in bytes.
 
-    operation: Literal["put", "get"]
+    A ``get`` is linearizable. Only mosaik has the other three: ``call`` is a put to a typed `Machine`,
+    ``handle`` one through `KV`, and ``lock`` acquires and releases one lock.
+    """
+
+    operation: Literal["put", "get", "call", "handle", "lock"]
     outstanding: int
     value_size: int = 112
-    is_random: bool = False
 
-    @property
-    def is_small_put(self) -> bool:
-        """Whether it puts values of less than 1 KiB."""
-        return self.operation == "put" and self.value_size < 1024
-
-    @property
-    def value(self) -> bytes:
-        """The value that a put stores."""
-        return Random(0).randbytes(self.value_size) if self.is_random else b"v" * self.value_size
+    def values(self) -> list[bytes]:
+        """Return a random value for each key. They are the same for every system."""
+        generator = Random(0)
+        return [generator.randbytes(self.value_size) for _ in range(KEYS)]
 
 
 class Route(NamedTuple):
@@ -50,11 +50,13 @@ class Target(msgspec.Struct, frozen=True):
         module: The module whose ``connect(target, workload, done)`` provides a `Send` function.
         addresses: The members' addresses. The client uses the first, if it has the choice.
         options: Further settings of that module.
+        wrapper: A prefix of the client's command.
     """
 
     module: str
     addresses: list[str]
     options: dict[str, str] = {}
+    wrapper: Sequence[str] = ()
 
 
 class System(Protocol):
@@ -62,15 +64,17 @@ class System(Protocol):
 
     Attributes:
         name: Its name and version.
-        runs_all: It runs all workloads. Otherwise it runs only the puts of small values.
         pids: The process ids of the running members.
         addresses: The address at which a client reaches each member.
     """
 
     name: str
-    runs_all: bool
     pids: list[int]
     addresses: list[str]
+
+    def offers(self, workload: Workload | None) -> bool:
+        """Return whether it can run a workload. None stands for the failover."""
+        ...
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three members, with their data in a directory. They may use up to six routes.

@@ -11,6 +11,13 @@ from bench.groups.system import Workload
 
 __all__ = ["describe", "tables"]
 
+_OPERATIONS = {
+    "put": "Puts",
+    "get": "Linearizable reads",
+    "call": "Puts to a typed `Machine`",
+    "handle": "Puts through `KV`",
+    "lock": "Acquisitions of one lock",
+}
 _HEAD = (
     "| system | per second (median, range) | of etcd | p50 ms | of etcd | p99 ms | "
     "members' CPU µs | client's CPU µs | member MiB |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|"
@@ -19,7 +26,7 @@ _HEAD = (
 
 def describe(workload: Workload) -> str:
     """Return a title such as ``Puts, 256 in flight``."""
-    name = "Puts" if workload.operation == "put" else "Linearizable reads"
+    name = _OPERATIONS[workload.operation]
     size = f" of {workload.value_size // 1024} KiB" if workload.value_size >= 1024 else ""
     count = "one at a time" if workload.outstanding == 1 else f"{workload.outstanding:,} in flight"
     return f"{name}{size}, {count}"
