@@ -7,6 +7,7 @@ import copy
 import os
 import warnings
 from collections.abc import Callable, Iterable, Sequence
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik._util.loops import require_loop
@@ -462,8 +463,10 @@ class Client(Generic[C, Q, R]):
                 transport, credentials, self._bootstrap, dispatcher, mdns=self._uses_mdns
             )
             self._running, self._pid = (loop, dispatcher, router), os.getpid()
-        require_loop(self._running[0], self)
-        return self._running[1]
+        loop, dispatcher, _ = self._running
+        if dispatcher.thread != get_ident():  # The full check makes a system call.
+            require_loop(loop, self)
+        return dispatcher
 
     async def close(self) -> None:
         """Close the client's session and its connection. A second call does nothing.

@@ -38,6 +38,7 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from itertools import accumulate, count
+from threading import get_ident
 from typing import Any, Final
 
 import msgspec
@@ -102,12 +103,14 @@ class Dispatcher:
     Attributes:
         cluster: The id of the cluster that served the last call, or empty.
         dial_error: Why no member could be connected, since the last connection.
+        thread: The event loop's thread until the end of a turn that has something to send, and otherwise 0.
     """
 
     def __init__(self, outcomes: OutcomeCodec) -> None:
         self.connection: Connection | None = None
         self.cluster: Final = Watch(b"")
         self.dial_error: MosaikError | None = None
+        self.thread = 0
         self._outcomes = outcomes
         self._loop = asyncio.get_running_loop()
         self._ids = count(0, _BATCH_CALLS)
@@ -298,10 +301,10 @@ class Dispatcher:
 
     def _flush_soon(self) -> None:
         if self._flusher is None and self.connection is not None:
-            self._flusher = self._loop.call_soon(self._flush)
+            self._flusher, self.thread = self._loop.call_soon(self._flush), get_ident()
 
     def _flush(self) -> None:
-        self._flusher = None
+        self._flusher, self.thread = None, 0
         self._open.clear()
         connection = self.connection
         if connection is None or connection.link.closed:
@@ -544,7 +547,7 @@ class Dispatcher:
     def _pause(self) -> None:
         if self._flusher is not None:
             self._flusher.cancel()
-        self._flusher = self._loop.call_later(_RETRY_DELAY, self._flush)
+        self._flusher, self.thread = self._loop.call_later(_RETRY_DELAY, self._flush), 0
 
     # -- connections --------------------------------------------------------------------------------
 

@@ -108,11 +108,13 @@ async def execute(target: Target, command: Command[R]) -> R:
     """Replicate a command exactly once and return its result."""
     try:
         if _is_member(target):
-            return cast("R", (await target.execute(command, timeout=_MEMBER_TIMEOUT)).result)
-        return cast("R", (await target.execute(command)).result)
+            applied: Applied[R] = await target.execute(command, timeout=_MEMBER_TIMEOUT)
+        else:
+            applied = await target.execute(command)
     except CodecError as error:
         _explain(error)
         raise
+    return applied.result
 
 
 async def execute_urgent(target: Target, command: Command[R]) -> R:
@@ -123,12 +125,13 @@ async def execute_urgent(target: Target, command: Command[R]) -> R:
 async def query(target: Target, request: Query[R]) -> R:
     """Run a linearizable query and return its result."""
     try:
-        if _is_member(target):
-            return cast("R", await _query_member(target, request))
-        return cast("R", await target.query(request))
+        result: R = await (
+            _query_member(target, request) if _is_member(target) else target.query(request)
+        )
     except CodecError as error:
         _explain(error)
         raise
+    return result
 
 
 async def read_events(target: Target, request: EventRequest, timeout: float) -> EventPage:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from mosaik import Machine, Rejected, command, query
 from mosaik.client import dispatcher
 from mosaik.client.calls import Batch, ClientSession
 from mosaik.config import ClientsSection
-from mosaik.errors import GroupError, Offline, OutcomeUnknown, ResultUnavailable
+from mosaik.errors import ConfigError, GroupError, Offline, OutcomeUnknown, ResultUnavailable
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
 from mosaik.primitives.session_header import unwrap
@@ -118,3 +119,14 @@ async def test_at_the_timeout_only_the_sent_part_of_a_batch_is_in_doubt(
         assert [error.commands for error in errors] == [[each] for each in commands]
         assert not patient.done()
         patient.cancel()
+
+
+async def test_call_from_another_thread_does_not_join_a_batch() -> None:
+    async with member(Echo()) as node, node.client(Echo()) as client:
+        first = client.execute(Echo.write("a"))
+        with (
+            ThreadPoolExecutor() as pool,
+            pytest.raises(ConfigError, match="outside the event loop"),
+        ):
+            pool.submit(lambda: client.execute(Echo.write("b"))).result()
+        assert (await first).result == "a"
