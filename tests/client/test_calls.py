@@ -88,6 +88,7 @@ async def test_commands_of_a_batch_have_their_own_outcomes(limits: ClientsSectio
         for number in set(range(300)) - errors.keys():
             assert outcomes[number] == outcomes[0] + number
             assert outcomes[number].result == texts[number]
+        assert client._dispatcher()._seen == outcomes[-1]  # No later query may read an older state.
 
 
 async def test_queries_of_a_batch_have_their_own_outcomes() -> None:

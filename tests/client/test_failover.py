@@ -63,6 +63,21 @@ def test_pipelined_commands_stay_in_order_while_client_moves_to_leader() -> None
         assert process.client.member == cluster.leader.peer_id
 
 
+@pytest.mark.parametrize("applied", [1, 600])
+def test_batches_that_lose_their_leader_halfway_are_applied_once_and_in_order(applied: int) -> None:
+    with with_clients() as (cluster, clients):
+        process = clients.new(timeout=60)
+        settle_on_leader(cluster, process)
+        leader = cluster.leader
+        before = leader.applied_index
+        task = process.start(lambda client: add_many(client, 1100))
+        cluster.run_until(lambda: leader.applied_index >= before + applied)
+        leader.crash()
+        assert not task.done()
+        assert cluster.finish(task) == list(range(1, 1101))
+        assert process.run(lambda client: client.query(VALUE)) == 1100
+
+
 def test_command_whose_reply_is_lost_is_applied_once() -> None:
     with with_clients() as (cluster, clients):
         process = clients.new()
