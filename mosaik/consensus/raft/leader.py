@@ -377,7 +377,7 @@ def on_append_entries_reply(core: Core, sender: Replica, reply: AppendEntriesRep
         advanced = progress.acknowledge(match_index, counted=reply.counted)
         if match_index >= core.log.last_pruned.index:
             progress.offered_index = 0
-        if advanced:
+        if advanced and match_index > core.commit_index:
             core.leader.has_new_copies = True
         if advanced or progress.next_index <= core.log.last.index:
             core.leader.needs_broadcast = True

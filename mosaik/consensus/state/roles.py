@@ -88,7 +88,7 @@ class LeaderState:
     Attributes:
         progress: The replication progress of every other member. Empty unless this replica is the leader.
         needs_broadcast: Followers may lack entries or the commit index.
-        has_new_copies: Entries have become durable on some member since the commit rule was last applied.
+        has_new_copies: Uncommitted entries may have new durable copies since the commit rule last ran.
         proposed_at: When commands were last appended; infinite if there has been a commit since.
         busy_until: Until when commands count as following the last commit closely.
         forwarded_at: When commands from another member were last appended.
