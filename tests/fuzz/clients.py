@@ -29,7 +29,6 @@ CODECS: Final[tuple[Codec[Any], ...]] = (
     wire.answer_codec,
     wire.requests_codec,
     wire.replies_codec,
-    results_codec,
     wire.event_page_codec,
     operator_protocol.greeting_codec,
     operator_protocol.request_codec,
@@ -41,6 +40,7 @@ OUTCOMES: Final = OutcomeCodec(Counter())
 def messages() -> Iterator[bytes]:
     for codec in CODECS:
         yield from encodings(codec)
+    yield from encodings(results_codec)
     yield OUTCOMES.encode_error(KeyError("key"))
     yield OUTCOMES.encode_result({"a": (1, {2.5})})
 
@@ -119,7 +119,7 @@ def requests_of_running_member() -> Iterator[bytes]:
 TARGETS: Final = {
     "client-wire": Target(
         messages,
-        (*map(round_trip, CODECS), OUTCOMES.decode_error, decode_result),
+        (*map(round_trip, CODECS), OUTCOMES.decode_error, decode_result, results_codec.decode),
         (*CODEC, "mosaik.groups.clients.outcome_codec"),
     ),
     "client-requests": Target(
