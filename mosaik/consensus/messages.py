@@ -13,7 +13,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.membership import BootstrapProposal, GroupSettings, Member, Replica, Timeouts
 from mosaik.primitives.position import Count, Cursor
@@ -340,4 +340,4 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
 #: The maximum size of an encoded envelope in bytes. It fits one entry of the maximum size.
 MAX_ENVELOPE: Final = 18 * 1024 * 1024
 
-envelope_codec: Codec[Envelope] = Codec(Envelope, limit=MAX_ENVELOPE)
+envelope_codec: Codec[Envelope] = PlainCodec(Envelope, limit=MAX_ENVELOPE)

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Meta
 
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.peer import (
     MAX_ENTRY_SIZE,
@@ -53,7 +53,7 @@ class DepartureMessage(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 Message = Entries | CatalogEnd | Pull | DepartureMessage
-codec: Final[Codec[Message]] = Codec(Message, limit=_BATCH + 2 * MAX_ENTRY_SIZE)
+codec: Final[Codec[Message]] = PlainCodec(Message, limit=_BATCH + 2 * MAX_ENTRY_SIZE)
 
 
 def encode_batches(raws: Iterable[bytes]) -> Iterator[bytes]:
@@ -85,7 +85,7 @@ class _Signed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         )
 
 
-_signed: Codec[_Signed] = Codec(_Signed, limit=256)
+_signed: Codec[_Signed] = PlainCodec(_Signed, limit=256)
 
 
 class SignedDeparture(msgspec.Struct, frozen=True):

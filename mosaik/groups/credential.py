@@ -27,7 +27,7 @@ from mosaik._util.secret_file import read_secret_file, write_new_file
 from mosaik._util.validation import NAME_CHARACTERS
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.access import Caller, Role
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import verify
 from mosaik.primitives.session_header import MAX_NAME
@@ -54,8 +54,8 @@ class Claims(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
         return Caller(self.name, self.role, self.prefixes)
 
 
-claims_codec: Final[Codec[Claims]] = Codec(Claims, limit=MAX_CLAIMS)
-_parts_codec: Final[Codec[tuple[bytes, Digest, PeerId]]] = Codec(tuple[bytes, Digest, PeerId])
+claims_codec: Final[Codec[Claims]] = PlainCodec(Claims, limit=MAX_CLAIMS)
+_parts_codec: Final[Codec[tuple[bytes, Digest, PeerId]]] = PlainCodec(tuple[bytes, Digest, PeerId])
 
 
 def check_caller_name(name: object) -> str:

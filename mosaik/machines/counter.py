@@ -10,11 +10,11 @@ from blake3 import blake3
 
 from mosaik.errors import CodecError
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine, has_complete_snapshots
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest
 
 _SIGNATURE: Final = Digest("mosaik.machines.Counter")
-_value_codec: Final[Codec[int]] = Codec(int)
+_value_codec: Final[Codec[int]] = PlainCodec(int)
 
 
 class _Increment(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):

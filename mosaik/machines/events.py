@@ -29,7 +29,7 @@ from msgspec.structs import replace
 
 from mosaik.errors import CodecError, Compacted, ConfigError
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 
 V_co = TypeVar("V_co", covariant=True)
 
@@ -153,7 +153,7 @@ _DROPPED: Final[StoredEvent] = Event(0, "", None)
 _MAX_DROPPED: Final = 4096
 #: The revision, the beginning, and the number of events that are kept.
 _Header = tuple[int, int, int]
-_header_codec: Final[Codec[_Header]] = Codec(_Header)
+_header_codec: Final[Codec[_Header]] = PlainCodec(_Header)
 
 
 class EventHistory:

@@ -16,7 +16,7 @@ from mosaik.machines.segmented_dict import SegmentedDict
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine, has_complete_snapshots
 from mosaik.primitives.encoding.canonical import may_hold_set
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.schema import describe_shape
 from mosaik.primitives.encoding.type_info import find_unhashable
@@ -30,7 +30,7 @@ K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
 
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
-_count_codec: Final[Codec[int]] = Codec(int)
+_count_codec: Final[Codec[int]] = PlainCodec(int)
 #: The attributes that `Map.__init__` sets.
 _ATTRIBUTES: Final = (
     *("_key", "_value", "_pair_type", "_items", "_signature"),

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 import msgspec
 
 from mosaik.errors import PermissionDenied
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 
 #: Each role includes those before it.
 Role = Literal["read", "write", "operator"]
@@ -58,4 +58,4 @@ class Access(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 #: The limit of one change. With `MAX_REVOKED`, it bounds the record.
-access_codec: Final[Codec[Access]] = Codec(Access, limit=1024)
+access_codec: Final[Codec[Access]] = PlainCodec(Access, limit=1024)

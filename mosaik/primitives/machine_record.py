@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 
 MAX_MACHINE_VERSION: Final = 1000
@@ -35,7 +35,9 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     types: Schema = ()
 
 
-machine_record_codec: Final[Codec[MachineRecord]] = Codec(MachineRecord, limit=_MAX_RECORD_BYTES)
+machine_record_codec: Final[Codec[MachineRecord]] = PlainCodec(
+    MachineRecord, limit=_MAX_RECORD_BYTES
+)
 
 
 def machine_record_of(entry: Entry[Any]) -> MachineRecord | None:

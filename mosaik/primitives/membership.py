@@ -13,7 +13,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest
 
 
@@ -161,7 +161,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
 
 #: The codec for the payload of a `CONFIG` entry.
-configuration_codec: Codec[Configuration] = Codec(Configuration, limit=1024 * 1024)
+configuration_codec: Codec[Configuration] = PlainCodec(Configuration, limit=1024 * 1024)
 
 
 class BootstrapProposal(msgspec.Struct, frozen=True, array_like=True):

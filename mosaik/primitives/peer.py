@@ -17,7 +17,7 @@ from msgspec import Meta
 
 from mosaik._util.validation import MAX_NAME, NAME_CHARACTERS
 from mosaik.errors import CodecError, ConfigError
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 
@@ -155,8 +155,8 @@ class _WireSigned(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     signature: Annotated[bytes, Meta(min_length=SIGNATURE_SIZE, max_length=SIGNATURE_SIZE)]
 
 
-_wire: Codec[_Wire] = Codec(_Wire, limit=MAX_ENTRY_SIZE)
-_wire_signed: Codec[_WireSigned] = Codec(_WireSigned, limit=MAX_ENTRY_SIZE + 128)
+_wire: Codec[_Wire] = PlainCodec(_Wire, limit=MAX_ENTRY_SIZE)
+_wire_signed: Codec[_WireSigned] = PlainCodec(_WireSigned, limit=MAX_ENTRY_SIZE + 128)
 
 
 class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):

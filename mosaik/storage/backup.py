@@ -53,7 +53,7 @@ from mosaik.errors import (
     StorageMismatch,
     StorageUnavailable,
 )
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.encryption import (
     BLOCK_SIZE,
     OVERHEAD,
@@ -133,9 +133,9 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
         return self.last_id.index - self.last_pruned.index
 
 
-_header_codec: Final[Codec[BackupHeader]] = Codec(BackupHeader, limit=1024 * 1024)
-_log_codec: Final[Codec[LogHeader]] = Codec(LogHeader, limit=_MAX_FRAME)
-_trailer_codec: Final[Codec[BackupTrailer]] = Codec(BackupTrailer, limit=1024)
+_header_codec: Final[Codec[BackupHeader]] = PlainCodec(BackupHeader, limit=1024 * 1024)
+_log_codec: Final[Codec[LogHeader]] = PlainCodec(LogHeader, limit=_MAX_FRAME)
+_trailer_codec: Final[Codec[BackupTrailer]] = PlainCodec(BackupTrailer, limit=1024)
 
 
 #: Runs a blocking read of entries, for example on the store's own thread.

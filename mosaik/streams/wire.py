@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import PlainCodec
 from mosaik.primitives.peer import MAX_ENTRY_SIZE
 
 PROTOCOL: Final = "mosaik/streams/1"
@@ -83,7 +83,9 @@ class Progress(_Message, frozen=True, tag=1):
     is_last: bool = False
 
 
-SUBSCRIBE: Final = Codec[Subscribe](Subscribe, limit=MAX_ENTRY_SIZE + 1024)
-ACCEPT: Final = Codec[Accept](Accept, limit=512)
-FROM_CONSUMER: Final = Codec[Credit](Credit, limit=64)
-FROM_PRODUCER: Final = Codec[Batch | Progress](Batch | Progress, limit=MAX_ITEM + BATCH_BYTES + 64)
+SUBSCRIBE: Final = PlainCodec[Subscribe](Subscribe, limit=MAX_ENTRY_SIZE + 1024)
+ACCEPT: Final = PlainCodec[Accept](Accept, limit=512)
+FROM_CONSUMER: Final = PlainCodec[Credit](Credit, limit=64)
+FROM_PRODUCER: Final = PlainCodec[Batch | Progress](
+    Batch | Progress, limit=MAX_ITEM + BATCH_BYTES + 64
+)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 from functools import partial
 
 import click
 
-from mosaik.cli.config import load_config
 from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 
 
@@ -71,7 +71,11 @@ def node(
     If a state machine's exception ends its group, the node keeps serving its status and its other
     groups, and exits with status 1 on the signal.
     """
+    gc.disable()  # Imports leave little garbage, and searching for it takes a tenth of their time.
+    from mosaik.cli.config import load_config
     from mosaik.cli.node.run import exit_with_parent, run_node
+
+    gc.enable()
 
     if parent is not None:
         exit_with_parent(parent)

@@ -26,7 +26,7 @@ import msgspec
 from mosaik.errors import CodecError
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest
 
 #: The result of any command. Sessions store results in snapshots, so the type must be complete.
@@ -36,7 +36,7 @@ S = TypeVar("S", bound="Contents")
 R_co = TypeVar("R_co", covariant=True)
 
 #: The header of a snapshot: `Contents.version`, `Contents.origin`, `Contents.arrivals` and the length.
-_header_codec: Final[Codec[tuple[int, int, int, int]]] = Codec(tuple[int, int, int, int])
+_header_codec: Final[Codec[tuple[int, int, int, int]]] = PlainCodec(tuple[int, int, int, int])
 
 
 class Contents(ABC):

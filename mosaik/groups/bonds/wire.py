@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from mosaik.consensus import Envelope
 from mosaik.groups.bonds.versions import FIRST, VersionRange
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineVersion, Schema
 from mosaik.primitives.membership import Replica
@@ -367,8 +367,8 @@ BondMessage = (
     | StatusReply
 )
 
-bond_codec: Codec[BondMessage] = Codec(BondMessage, limit=_MAX_MESSAGE)
-control_codec: Codec[ControlMessage] = Codec(ControlMessage, limit=MAX_HANDSHAKE)
-start_codec: Codec[HandshakeStart] = Codec(HandshakeStart, limit=MAX_HANDSHAKE)
-comparison_codec: Codec[Comparison] = Codec(Comparison, limit=MAX_HANDSHAKE)
-end_codec: Codec[HandshakeEnd] = Codec(HandshakeEnd, limit=MAX_HANDSHAKE)
+bond_codec: Codec[BondMessage] = PlainCodec(BondMessage, limit=_MAX_MESSAGE)
+control_codec: Codec[ControlMessage] = PlainCodec(ControlMessage, limit=MAX_HANDSHAKE)
+start_codec: Codec[HandshakeStart] = PlainCodec(HandshakeStart, limit=MAX_HANDSHAKE)
+comparison_codec: Codec[Comparison] = PlainCodec(Comparison, limit=MAX_HANDSHAKE)
+end_codec: Codec[HandshakeEnd] = PlainCodec(HandshakeEnd, limit=MAX_HANDSHAKE)

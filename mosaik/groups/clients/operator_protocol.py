@@ -43,7 +43,7 @@ from mosaik.groups.clients.operations import FOR_CREDENTIALS, GetStatus, Operati
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Member, Refusal
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 
@@ -104,9 +104,9 @@ class OperatorReply(msgspec.Struct, frozen=True, array_like=True):
     data: bytes
 
 
-greeting_codec: Final[Codec[Greeting | Refusal]] = Codec(Greeting | Refusal, limit=MAX_FRAME)
-request_codec: Final[Codec[OperatorRequest]] = Codec(OperatorRequest, limit=MAX_FIRST_FRAME)
-reply_codec: Final[Codec[OperatorReply]] = Codec(OperatorReply, limit=MAX_FRAME)
+greeting_codec: Final[Codec[Greeting | Refusal]] = PlainCodec(Greeting | Refusal, limit=MAX_FRAME)
+request_codec: Final[Codec[OperatorRequest]] = PlainCodec(OperatorRequest, limit=MAX_FIRST_FRAME)
+reply_codec: Final[Codec[OperatorReply]] = PlainCodec(OperatorReply, limit=MAX_FRAME)
 
 
 def summarize(running: RunningGroup) -> HostedGroup:

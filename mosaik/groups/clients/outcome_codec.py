@@ -12,16 +12,16 @@ from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.unknown import mark_literals
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.transport.contract import MAX_FRAME
 
 _MAX_MESSAGE: Final = 4096
 _UNDECODABLE: Final = "the client cannot decode the result; give it the members' classes"
 _SMALL: Final = frozenset((type(None), bool, int, float))
 
-_error_codec: Final[Codec[tuple[str, str]]] = Codec(tuple[str, str])
+_error_codec: Final[Codec[tuple[str, str]]] = PlainCodec(tuple[str, str])
 #: A small result stands for itself, and any other is the bytes of `OutcomeCodec.encode_result`.
-results_codec: Final[Codec[Sequence[Any]]] = Codec(
+results_codec: Final[Codec[Sequence[Any]]] = PlainCodec(
     list[bool | int | float | bytes | None], limit=MAX_FRAME
 )
 

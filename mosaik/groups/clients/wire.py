@@ -27,7 +27,7 @@ from msgspec import Meta
 
 from mosaik.groups.key import GroupKey
 from mosaik.machines.events import EventPage, EventRequest
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
@@ -263,9 +263,9 @@ class Replies(msgspec.Struct, array_like=True):
     status: Status | None = None
 
 
-event_request_codec: Final[Codec[EventRequest]] = Codec(EventRequest, limit=MAX_FIRST_FRAME)
-event_page_codec: Final[Codec[EventPage]] = Codec(EventPage, limit=MAX_FRAME - 2 * BATCH_BYTES)
-hello_codec: Final[Codec[Hello]] = Codec(Hello, limit=MAX_FIRST_FRAME)
-answer_codec: Final[Codec[Welcome | Refusal]] = Codec(Welcome | Refusal, limit=MAX_FRAME)
-requests_codec: Final[Codec[Requests]] = Codec(Requests, limit=MAX_FRAME)
-replies_codec: Final[Codec[Replies]] = Codec(Replies, limit=MAX_FRAME)
+event_request_codec: Final[Codec[EventRequest]] = PlainCodec(EventRequest, limit=MAX_FIRST_FRAME)
+event_page_codec: Final[Codec[EventPage]] = PlainCodec(EventPage, limit=MAX_FRAME - 2 * BATCH_BYTES)
+hello_codec: Final[Codec[Hello]] = PlainCodec(Hello, limit=MAX_FIRST_FRAME)
+answer_codec: Final[Codec[Welcome | Refusal]] = PlainCodec(Welcome | Refusal, limit=MAX_FRAME)
+requests_codec: Final[Codec[Requests]] = PlainCodec(Requests, limit=MAX_FRAME)
+replies_codec: Final[Codec[Replies]] = PlainCodec(Replies, limit=MAX_FRAME)

@@ -15,12 +15,12 @@ from mosaik.machines.key_value.requests import Put
 from mosaik.machines.key_value.results import KeyValueRejected, LeaseInfo, LeaseRecord, Usage
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 
 #: A snapshot starts with the first and last lease id, the clock of the leases, the quota, the last
 #: compaction, and the numbers of leases and items.
 _Header = tuple[int, int, float, int, int, int, int]
-_header_codec: Final[Codec[_Header]] = Codec(_Header)
+_header_codec: Final[Codec[_Header]] = PlainCodec(_Header)
 
 #: About the bytes of memory that an item takes besides its key and value.
 _ITEM_OVERHEAD: Final = 200

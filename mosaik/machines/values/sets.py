@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from mosaik.primitives.encoding.annotations import class_in
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 
-_codec: Final[Codec[Any]] = Codec(Any)
+_codec: Final[Codec[Any]] = PlainCodec(Any)
 
 
 def _encode(item: Any) -> bytes:

@@ -194,10 +194,9 @@ def _chained(first: Convert | None, second: Convert | None) -> Convert:
 class _Analysis(NamedTuple):
     """What a codec derives from its type."""
 
-    info: inspect.Type
     decode: Convert
-    to_wire: Convert | None
-    to_canonical: Convert | None
+    to_wire: Convert | None = None
+    to_canonical: Convert | None = None
 
 
 @cached_by_type
@@ -216,7 +215,7 @@ def _analyse(of: Any) -> _Analysis:
     check_since(of)
     convert = to_wire(info)
     decode = _chained(decode, from_wire(info))
-    return _Analysis(info, decode, convert, convert and to_wire(info, canonical=True))
+    return _Analysis(decode, convert, convert and to_wire(info, canonical=True))
 
 
 class Codec(Generic[T]):
@@ -232,7 +231,7 @@ class Codec(Generic[T]):
         self.of = of
         self.limit = limit
         try:
-            self._info, decode, self._to_wire, self._to_canonical = _analyse(of)
+            decode, self._to_wire, self._to_canonical = self._analyse()
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
@@ -246,11 +245,14 @@ class Codec(Generic[T]):
         self._sorting = msgspec.msgpack.Encoder(enc_hook=to_plain, order="deterministic")
         self._encode: Callable[[Any], bytes] = _chained(self._to_wire, self._encoder.encode)
         self._decode: Callable[[bytes], T] = decode
-        search = UnknownFields(self._info) if strict else None
+        search = UnknownFields(type_info(self.of)) if strict else None
         self._unknown = search if search and search.are_possible else None
         self._later: dict[int, UnknownFields] = {}
         #: True if no value of the type holds a set or dict. Computed on first use.
         self._ordered: bool | None = None
+
+    def _analyse(self) -> _Analysis:
+        return _analyse(self.of)
 
     def encode(self, value: T) -> bytes:
         try:
@@ -325,7 +327,7 @@ class Codec(Generic[T]):
             for value, each in zip(values, encoded, strict=True):
                 received = decode(each)
                 if type(received) is not type(value) or not equal(value, received):
-                    problem = describe_loss(value, received, self._info)
+                    problem = describe_loss(value, received, type_info(self.of))
                     # The caller may have changed the value since it was encoded.
                     if problem and self._encode(value) == each:
                         raise TypeError(problem)
@@ -366,7 +368,7 @@ class Codec(Generic[T]):
         It complements `required_version_of`, which cannot see a field that was decoded to its default.
         """
         if version not in self._later:
-            self._later[version] = UnknownFields(self._info, version)
+            self._later[version] = UnknownFields(type_info(self.of), version)
         try:
             if self._later[version].are_possible:
                 self._require_known_fields(value, encoded, self._later[version])
@@ -390,3 +392,13 @@ class Codec(Generic[T]):
             is_complete = False
         if not is_complete:
             unknown.check(encoded)
+
+
+class PlainCodec(Codec[T]):
+    """The codec of a type of mosaik's own, which msgspec supports as it is.
+
+    It skips the analysis of the type, which would take a third of the time that a node needs to start.
+    """
+
+    def _analyse(self) -> _Analysis:
+        return _Analysis(msgspec.msgpack.Decoder(self.of, dec_hook=_from_plain).decode)

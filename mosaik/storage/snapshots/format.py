@@ -30,7 +30,7 @@ import zstandard
 from blake3 import blake3
 
 from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 
 MAGIC: Final = b"MOSAIKSN"
@@ -58,7 +58,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     metadata: SnapshotMetadata
 
 
-_header_codec: Final[Codec[Header]] = Codec(Header, limit=_MAX_PAYLOAD)
+_header_codec: Final[Codec[Header]] = PlainCodec(Header, limit=_MAX_PAYLOAD)
 
 
 class _Tally:

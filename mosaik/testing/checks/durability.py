@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations
 from typing import Any, Final
 
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import PlainCodec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import SessionOp
 from mosaik.testing.offline import StoredLog
@@ -14,7 +14,7 @@ from mosaik.testing.recorder import AcknowledgedCommand
 
 #: The maximum number of missing commands listed per replica.
 _MAX_SHOWN: Final = 3
-_CODEC: Final = Codec[Any](Any)
+_CODEC: Final = PlainCodec[Any](Any)
 
 
 class AcknowledgedCommandLost(AssertionError):

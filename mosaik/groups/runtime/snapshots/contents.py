@@ -24,7 +24,7 @@ from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
 from mosaik.machines.state_machine import Hasher, StateMachine
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
@@ -40,8 +40,8 @@ _READ_AHEAD: Final = 4 * 1024 * 1024
 _ROW_BYTES: Final = 32
 
 
-_version_codec: Final[Codec[int]] = Codec(int)
-_rows_codec: Final[Codec[list[SessionState]]] = Codec(list[SessionState], limit=sys.maxsize)
+_version_codec: Final[Codec[int]] = PlainCodec(int)
+_rows_codec: Final[Codec[list[SessionState]]] = PlainCodec(list[SessionState], limit=sys.maxsize)
 
 
 @contextmanager

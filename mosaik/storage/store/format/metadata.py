@@ -21,7 +21,7 @@ from zlib import crc32
 import msgspec
 
 from mosaik.errors import CodecError, CorruptEntry, StorageMismatch
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 
@@ -82,7 +82,7 @@ class RecordCodec(Generic[T]):
 
     def __init__(self, of: type[T], name: str, version: Callable[[], int] = lambda: 1) -> None:
         self._version = version
-        self._codec: Codec[T] = Codec(of, limit=32 * 1024 * 1024)
+        self._codec: Codec[T] = PlainCodec(of, limit=32 * 1024 * 1024)
         self._name: Final = name
 
     def encode(self, record: T) -> bytes:

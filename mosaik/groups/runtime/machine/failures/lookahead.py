@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from mosaik.groups.runtime.machine.apply import READ_BYTES, EntrySource
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.membership import Member, configuration_codec
 from mosaik.primitives.run import runs_of
@@ -20,7 +20,7 @@ class Void(NamedTuple):
     message: str
 
 
-void_codec: Final[Codec[Void]] = Codec(Void)
+void_codec: Final[Codec[Void]] = PlainCodec(Void)
 
 
 class Lookahead:
