@@ -9,14 +9,15 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mosaik.admin.copy import require_finished
+from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
-from mosaik.admin.warn import warn
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
 from mosaik.storage.backup import (
     BackupHeader,
+    BlockingRunner,
     LogHeader,
     encrypt_backup,
     intact_header,
@@ -48,6 +49,7 @@ def back_up_store(
     data_dir: Path | None = None,
     snapshots: str | None = None,
     salvage: bool = False,
+    progress: ProgressTracker = no_progress,
 ) -> BackupResult:
     """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
 
@@ -75,15 +77,22 @@ def back_up_store(
         peer = headers[0].identity.peer
         path = backup_path(target, peer)
         backup_header = BackupHeader.now(redacted, peer, hot=False)
-        chunks = stream_backup(backup_header, logs, _read_inline, files.open)
-        chunks = encrypt_backup(keys_in_use().keys, chunks)
-        size = run_blocking(lambda: write_backup(path, chunks))
+        with progress("backing up", sum(header.count for header in headers)) as advance:
+            chunks = stream_backup(backup_header, logs, _inline_runner(advance), files.open)
+            chunks = encrypt_backup(keys_in_use().keys, chunks)
+            size = run_blocking(lambda: write_backup(path, chunks))
     return BackupResult(path, size, headers)
 
 
-async def _read_inline(read: Callable[[], Sequence[Entry[Any]]]) -> Sequence[Entry[Any]]:
-    """Read on the event loop, which has no other work."""
-    return read()
+def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:
+    """Return a runner that reads on the event loop, which has no other work, and counts the entries."""
+
+    async def run(read: Callable[[], Sequence[Entry[Any]]]) -> Sequence[Entry[Any]]:
+        entries = read()
+        advance(len(entries))
+        return entries
+
+    return run
 
 
 def _salvage(

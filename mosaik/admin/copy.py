@@ -25,10 +25,14 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from mosaik.admin.snapshots import SnapshotFiles
-from mosaik.admin.warn import (
+from mosaik.admin.progress import (
+    ProgressCallback,
+    ProgressTracker,
+    ignore_progress,
+    no_progress,
     warn,
 )
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageFull, StorageMismatch
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry
@@ -67,13 +71,16 @@ def require_finished(headers: Sequence[LogHeader], url: str) -> None:
         )
 
 
-def read_entries(log: GroupLog[Any], header: LogHeader) -> Iterator[Sequence[Entry[Any]]]:
+def read_entries(
+    log: GroupLog[Any], header: LogHeader, report: ProgressCallback = ignore_progress
+) -> Iterator[Sequence[Entry[Any]]]:
     """Yield the entries in a header's range, verified, in runs of about one megabyte."""
     previous = header.last_pruned
     while previous.index < header.last_id.index:
         run = log.get_range(previous.index + 1, header.last_id.index, limit=_SLICE)
         previous = verify_run(previous, run)
         yield run
+        report(len(run))
     if previous != header.last_id:
         raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
@@ -130,12 +137,13 @@ def copy_log(
     source: Store,
     destination: Store,
     identity: LogIdentity,
+    report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
     """Copy one log with its replica id, quarantined. Return the source's header, for `activate_logs`."""
     log = source.log(identity)
     header = read_header(identity, log)
     copy = begin_log(destination, header)
-    for run in read_entries(log, header):
+    for run in read_entries(log, header, report):
         copy.append(run)
     complete_log(copy, header)
     return header
@@ -145,6 +153,7 @@ def require_equal(
     source: Store,
     destination: Store,
     identity: LogIdentity,
+    report: ProgressCallback = ignore_progress,
 ) -> None:
     """Compare a log in two stores: its identity, its hard state, and the bytes of every entry.
 
@@ -161,7 +170,7 @@ def require_equal(
                 identity, f"{name} is {one} in the source and {other} in the copy", destination
             )
     pairs = zip_longest(
-        (entry for run in read_entries(logs[0], headers[0]) for entry in run),
+        (entry for run in read_entries(logs[0], headers[0], report) for entry in run),
         (entry for run in read_entries(logs[1], headers[1]) for entry in run),
     )
     for index, (one, other) in enumerate(pairs, headers[0].last_pruned.index + 1):
@@ -196,6 +205,7 @@ def copy_store(
     snapshots: str | None = None,
     target_snapshots: str | None = None,
     decrypt: bool = False,
+    progress: ProgressTracker = no_progress,
 ) -> CopyResult:
     """Copy all logs of a stopped node to an empty store, then read both stores and compare them.
 
@@ -218,7 +228,7 @@ def copy_store(
         if not headers:
             raise ConfigError(f"{source_url} holds no logs, so there is nothing to copy")
         require_finished(headers, source_url)
-        peer = headers[0].identity.peer
+        total, peer = sum(header.count for header in headers), headers[0].identity.peer
         files = SnapshotFiles(source, data_dir, snapshots, old.shared.keys)
         new_files = SnapshotFiles(target, data_dir, target_snapshots or snapshots)
         if not new_files.is_located and target_snapshots is None:
@@ -237,20 +247,21 @@ def copy_store(
             require_new_target(new)
             for identity, ref in refs:
                 _copy_snapshot(files, new_files, identity, ref)
-            with warn_if_incomplete(target_url):
+            with warn_if_incomplete(target_url), progress("copying", total) as advance:
                 # Quarantine all logs first: a node that finds no log for a group creates an empty one.
                 for header in headers:
                     begin_log(new, header)
                 for header in headers:
-                    copy_log(old, new, header.identity)
+                    copy_log(old, new, header.identity, advance)
 
         # Reopen the target, to compare what a node will actually find.
         with (
             warn_if_incomplete(target_url),
             closing(open_storage(target, peer=peer, data_dir=data_dir)) as new,
+            progress("comparing", total) as advance,
         ):
             for header in headers:
-                require_equal(old, new, header.identity)
+                require_equal(old, new, header.identity, advance)
             activate_logs(new, headers)
         if refs and files.keys[:1] != keys:
             warn(f"the source's own snapshots stay in {files.url}; delete them with the source")

@@ -20,6 +20,7 @@ from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.snapshots import has_entry, search_snapshots
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
@@ -51,7 +52,9 @@ class RepairResult(NamedTuple):
     snapshot: int = 0
 
 
-def repair_stores(urls: Iterable[str], snapshots: Sequence[str] = ()) -> list[RepairResult]:
+def repair_stores(
+    urls: Iterable[str], report: ProgressCallback, snapshots: Sequence[str] = ()
+) -> list[RepairResult]:
     """Replace each corrupt entry in these stores with an intact copy from another of them.
 
     Returns one result for each log in each store. The snapshot stores at the URLs ``snapshots`` are
@@ -69,7 +72,7 @@ def repair_stores(urls: Iterable[str], snapshots: Sequence[str] = ()) -> list[Re
                         RepairResult(display_url, group, 0, [Finding(0, 0, identity.reason)])
                     )
                 else:
-                    logs.append(_LogRepair(url, engine, identity, snapshots))
+                    logs.append(_LogRepair(url, engine, identity, report, snapshots))
         # Repeat, because entries that were just repaired in one log may help another.
         while sum(log.repair_from(logs) for log in logs):
             pass
@@ -85,9 +88,10 @@ class _LogRepair:
         url: str,
         engine: EngineStore,
         identity: LogIdentity,
+        report: ProgressCallback,
         snapshots: Sequence[str],
     ) -> None:
-        self._url, self._engine = StorageURL.parse(url).text(), engine
+        self._url, self._engine, self._report = StorageURL.parse(url).text(), engine, report
         self._identity, self._group = identity, bytes(identity.group)
         self._remaining = self._scan()
         self._corrupt_before = _count(self._remaining)
@@ -159,7 +163,11 @@ class _LogRepair:
 
     def _scan(self) -> list[Finding]:
         inspected = inspect_log(self._engine, self._group)
-        return [*scan_inspected_log(inspected)]
+        return [
+            *scan_inspected_log(
+                inspected, index_reporter(inspected.log.last_pruned.index, self._report)
+            )
+        ]
 
     def _repair_range(self, gap: int, other: _LogRepair) -> bool:
         first = self._engine.first_corrupt(self._identity, gap)

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store, select_groups
+from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import SnapshotFiles
-from mosaik.admin.warn import warn
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.ids import DIGEST_SIZE

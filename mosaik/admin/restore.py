@@ -44,6 +44,13 @@ from mosaik.admin.copy import (
     warn_if_incomplete,
 )
 from mosaik.admin.inspect import select_groups
+from mosaik.admin.progress import (
+    ProgressCallback,
+    ProgressTracker,
+    ignore_progress,
+    index_reporter,
+    no_progress,
+)
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.encryption import using_keys
@@ -188,6 +195,7 @@ def restore_log(
     *,
     new_cluster: bool = False,
     replaces: bytes = b"",
+    report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
     """Restore one log of a backup as a new replica, quarantined. Return its header, for `activate_logs`."""
     restored = as_new_replica(header, peer, replaces)
@@ -197,6 +205,7 @@ def restore_log(
     if restored.count:
         for run in read_runs(backup, header):
             log.append(run)
+            report(len(run))
     if new_cluster:
         settings = reconfigured_settings(log, restored.snapshot, restored)
         restored, entry = force_new_cluster(
@@ -257,6 +266,7 @@ def restore_store(
     snapshots: str | None = None,
     new_clusters: Collection[bytes] = (),
     allow_group_access: bool = False,
+    progress: ProgressTracker = no_progress,
 ) -> RestoreResult:
     """Create a store from a backup, with a new replica id for each log, and verify it.
 
@@ -278,7 +288,8 @@ def restore_store(
             # The node's previous store may still exist. Resetting it must not delete the new snapshot.
             if files.list_valid(identity := as_new_replica(header, peer).identity):
                 files.mark_shared(identity)
-        with warn_if_incomplete(redacted):
+        total = sum(header.count for header in contents.logs)
+        with warn_if_incomplete(redacted), progress("restoring", total) as advance:
             # Quarantine all logs first: a node that finds no log for a group creates an empty one.
             for header in contents.logs:
                 begin_log(store, as_new_replica(header, peer))
@@ -291,6 +302,7 @@ def restore_store(
                     files,
                     new_cluster=header.identity.group in new_clusters,
                     replaces=_expected_store_id(data_dir, header),
+                    report=advance,
                 )
                 for header in contents.logs
             ]
@@ -300,9 +312,10 @@ def restore_store(
         warn_if_incomplete(redacted),
         closing(open_storage(url, peer=peer, data_dir=data_dir)) as store,
     ):
-        for header in logs:
-            log = store.log(header.identity)
-            store.verify(log)
+        with progress("verifying", sum(header.count for header in logs)) as advance:
+            for header in logs:
+                log = store.log(header.identity)
+                store.verify(log, index_reporter(log.last_pruned.index, advance))
         activate_logs(store, logs)
         if data_dir is not None:
             for header in logs:

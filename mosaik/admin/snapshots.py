@@ -17,7 +17,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from mosaik.admin.warn import warn
+from mosaik.admin.progress import warn
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
 from mosaik.primitives.encryption import Keys, keys_in_use
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef

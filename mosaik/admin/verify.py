@@ -8,9 +8,11 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import Entry
+from mosaik.primitives.ids import short
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log, survey_logs
 from mosaik.storage.store.pool import Store
@@ -47,6 +49,7 @@ def verify_store(
     *,
     data_dir: Path | None = None,
     snapshots: str | None = None,
+    progress: ProgressTracker = no_progress,
 ) -> StoreFindings:
     """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised."""
     redacted = str(StorageURL.parse(url))
@@ -57,7 +60,7 @@ def verify_store(
             logs = [
                 LogFindings(group.hex(), 0, (Finding(0, 0, identity.reason),))
                 if isinstance(identity, CorruptEntry)
-                else _verify_log(store, group, files)
+                else _verify_log(store, group, files, progress)
                 for group, identity in survey_logs(store)
             ]
     except CorruptEntry as error:
@@ -65,11 +68,14 @@ def verify_store(
     return StoreFindings(redacted, not any(log.findings for log in logs), tuple(logs))
 
 
-def _verify_log(store: EngineStore, group: bytes, files: SnapshotFiles) -> LogFindings:
+def _verify_log(
+    store: EngineStore, group: bytes, files: SnapshotFiles, progress: ProgressTracker
+) -> LogFindings:
     inspected = inspect_log(store, group)
     start = inspected.log.last_pruned.index
     total = max(inspected.log.last_id.index, inspected.mark.index) - start
-    findings = tuple(scan_inspected_log(inspected))
+    with progress(f"verifying {short(group)}", total) as advance:
+        findings = tuple(scan_inspected_log(inspected, index_reporter(start, advance)))
     if inspected.log.hard_state.quarantine:
         findings = (Finding(0, 0, _QUARANTINED), *findings)
     if problem := files.check(inspected.log):

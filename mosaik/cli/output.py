@@ -9,9 +9,8 @@ import json
 import logging
 import sys
 import time
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
 from textwrap import wrap
 from typing import TYPE_CHECKING, Final
 
@@ -193,33 +192,45 @@ def printable(text: str) -> str:
     )
 
 
-class _ProgressLines:
-    """Prints the progress every few seconds, where there is no terminal for a bar."""
+class ProgressBar:
+    """A bar on a terminal, or a line every few seconds elsewhere. Its ``label`` may be changed."""
 
-    def __init__(self, label: str, total: int | None, unit: str) -> None:
-        self._label = label
-        self._suffix = unit if total is None else f"of {total:,} {unit}"
+    def __init__(self, label: str, total: int | None, unit: str, bar: Progress | None) -> None:
+        self.label = label
+        self._total = total
+        self._unit = unit
+        self._bar = bar
+        self._task = bar.add_task(label, total=total) if bar is not None else None
         self._completed = 0
         self._printed_at = time.monotonic()
 
     def __call__(self, count: int) -> None:
+        """Advance by the number of units completed since the previous call."""
         self._completed += count
-        if (now := time.monotonic()) - self._printed_at >= _LINE_INTERVAL:
+        if self._bar is not None and self._task is not None:
+            self._bar.update(self._task, description=self.label, completed=self._completed)
+        elif (now := time.monotonic()) - self._printed_at >= _LINE_INTERVAL:
             self._printed_at = now
-            sys.stderr.write(f"{self._label}: {self._completed:,} {self._suffix}\n")
+            of_total = "" if self._total is None else f" of {self._total:,}"
+            self.print(f"{self.label}: {self._completed:,}{of_total} {self._unit}")
+
+    def print(self, line: str) -> None:
+        """Print a line to standard error without garbling the bar."""
+        if self._bar is not None:
+            self._bar.console.print(line, highlight=False, markup=False)
+        else:
+            sys.stderr.write(f"{line}\n")
 
 
 @contextmanager
-def progress_bar(
-    label: str, total: int | None, unit: str = "entries"
-) -> Generator[Callable[[int], None]]:
-    """Show progress on standard error while the block runs."""
+def progress_bar(label: str, total: int | None, unit: str = "entries") -> Generator[ProgressBar]:
+    """Show progress on standard error while the block runs. This is a `ProgressTracker`."""
     bar = _rich_progress(unit)
     if bar is None:
-        yield _ProgressLines(label, total, unit)
+        yield ProgressBar(label, total, unit, None)
         return
     with bar:
-        yield partial(bar.advance, bar.add_task(label, total=total))
+        yield ProgressBar(label, total, unit, bar)
 
 
 def _rich_progress(unit: str) -> Progress | None:

@@ -18,6 +18,7 @@ from mosaik.admin.repair import RepairResult, repair_stores
 from mosaik.cli.options import (
     encryption_option,
     group_option,
+    json_option,
     snapshot_search_option,
     snapshots_option,
     yes_option,
@@ -26,7 +27,9 @@ from mosaik.cli.output import (
     confirm,
     format_table,
     print_admin_warnings,
+    print_json,
     print_lines,
+    progress_bar,
 )
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
@@ -73,12 +76,14 @@ def recover() -> None:
 )
 @snapshot_search_option
 @encryption_option
+@json_option
 def plan(
     urls: tuple[str, ...],
     group: str | None,
     output: Path,
     rolled_back: bool,
     snapshots: tuple[str, ...],
+    as_json: bool,
 ) -> None:
     """Plan a new cluster from the surviving stores.
 
@@ -89,16 +94,21 @@ def plan(
     """
     _require_distinct_urls(urls)
     with _reserve_file(output):
-        result = make_plan(
-            urls,
-            partial(select_groups, prefix=group),
-            rolled_back=rolled_back,
-            snapshots=snapshots,
-        )
+        with progress_bar("reading the stores", None) as advance:
+            result = make_plan(
+                urls,
+                partial(select_groups, prefix=group),
+                advance,
+                rolled_back=rolled_back,
+                snapshots=snapshots,
+            )
         try:
             output.write_bytes(plan_to_bytes(result))
         except OSError as error:
             raise ConfigError(f"cannot write {output}: {error.strerror}") from error
+    if as_json:
+        print_json(result)
+        return
     print_lines([*_plan_table(result), "", *_plan_notes(result), ""])
     click.echo(f"Wrote {output}. Apply it to each store, starting with the chosen one:")
     click.echo(f"  mosaik recover apply {output} URL")
@@ -110,7 +120,8 @@ def plan(
 @snapshots_option
 @yes_option
 @encryption_option
-def apply(file: Path, url: str, snapshots: str | None, yes: bool) -> None:
+@json_option
+def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool) -> None:
     """Apply the plan in FILE to the store at URL.
 
     The chosen store starts a new cluster with its node as the only voter. Every other store is reset, and
@@ -121,8 +132,11 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool) -> None:
     is_chosen = recovery.is_chosen(identify_store(recovery, url))
     if not yes:
         confirm(_consequences(recovery, is_chosen), "recover")
-    changed = apply_plan(recovery, url, snapshots=snapshots)
-    if not changed:
+    with progress_bar("reading the log", None) as advance:
+        changed = apply_plan(recovery, url, advance, snapshots=snapshots)
+    if as_json:
+        print_json({"url": redacted, "chosen": is_chosen, "already_applied": not changed})
+    elif not changed:
         click.echo(f"{redacted}: the plan was already applied")
     elif is_chosen:
         click.echo(
@@ -136,7 +150,8 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool) -> None:
 @click.argument("urls", nargs=-1, required=True)
 @snapshot_search_option
 @encryption_option
-def repair(urls: tuple[str, ...], snapshots: tuple[str, ...]) -> None:
+@json_option
+def repair(urls: tuple[str, ...], snapshots: tuple[str, ...], as_json: bool) -> None:
     """Repair corrupt entries from the other stores.
 
     Each corrupt entry in one of the stores at URLS is replaced by an intact copy from another. Checksums
@@ -146,10 +161,14 @@ def repair(urls: tuple[str, ...], snapshots: tuple[str, ...]) -> None:
     Exits with status 1 if any corruption remains.
     """
     _require_distinct_urls(urls)
-    results = repair_stores(urls, snapshots)
+    with progress_bar("reading the stores", None) as advance:
+        results = repair_stores(urls, advance, snapshots)
     if not results:
         raise ConfigError("none of these stores holds a log")
-    print_lines(line for result in results for line in _repair_lines(result))
+    if as_json:
+        print_json([{**result._asdict(), "group": result.group.hex()} for result in results])
+    else:
+        print_lines(line for result in results for line in _repair_lines(result))
     if any(result.remaining for result in results):
         raise click.exceptions.Exit(1)
 
@@ -168,7 +187,9 @@ def _require_distinct_urls(urls: tuple[str, ...]) -> None:
 def _reserve_file(path: Path) -> Generator[None]:
     """Create an empty file for the block to fill, and remove it if the block fails."""
     if path.name == "-":
-        raise ConfigError("the plan must be written to a file; name one with -o")
+        raise ConfigError(
+            "the plan must be written to a file; name one with -o, and add --json to print it"
+        )
     try:
         # Only the owner may read the plan, because it lists the locations of the group's stores.
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))

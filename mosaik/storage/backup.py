@@ -323,8 +323,8 @@ class BackupContents(NamedTuple):
     size: int
 
 
-def check_backup(path: Path) -> BackupContents:
-    """Read and verify a whole backup."""
+def check_backup(path: Path, report: Callable[[int], None] | None = None) -> BackupContents:
+    """Read and verify a whole backup, and ``report`` the number of entries in each run."""
     headers: list[BackupHeader] = []
     logs: list[LogHeader] = []
     for piece in read_backup(path):
@@ -332,6 +332,8 @@ def check_backup(path: Path) -> BackupContents:
             headers.append(piece)
         elif isinstance(piece, LogHeader):
             logs.append(piece)
+        elif isinstance(piece, list) and report is not None:
+            report(len(piece))
     return BackupContents(headers[0], tuple(logs), path.stat().st_size)
 
 

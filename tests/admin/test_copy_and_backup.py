@@ -119,8 +119,9 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
         destination = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
             require_new_target(destination)
-            header = copy_log(source, destination, IDENTITY)
-            assert header.count == 998
+            done: list[int] = []
+            header = copy_log(source, destination, IDENTITY, done.append)
+            assert sum(done) == 998
             require_equal(source, destination, IDENTITY)
             assert destination.log(IDENTITY).hard_state.quarantine, (
                 "a copy is compared before it is activated"

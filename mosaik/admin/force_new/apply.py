@@ -29,6 +29,7 @@ from mosaik.admin.force_new.survey import (
     find_problem,
     find_snapshot,
 )
+from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.admin.restore import force_new_cluster, last_time_ms, reconfigured_settings
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
@@ -48,6 +49,7 @@ def identify_store(plan: RecoveryPlan, url: str) -> SurvivingStore:
 def apply_plan(
     plan: RecoveryPlan,
     url: str,
+    report: ProgressCallback = ignore_progress,
     *,
     snapshots: str | None = None,
 ) -> bool:
@@ -74,7 +76,7 @@ def apply_plan(
         # Verify again: the plan may have read a copy, and all other logs are discarded for this
         # one.
         inspected = inspect_log(engine, group)
-        if problem := find_problem(inspected) or find_corruption(inspected):
+        if problem := find_problem(inspected) or find_corruption(inspected, report):
             raise CorruptEntry(0, f"{problem}; make a new plan", url=engine.url)
         _start_new_cluster(engine, group, bytes.fromhex(plan.new_store), files)
     return True

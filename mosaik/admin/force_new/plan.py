@@ -41,6 +41,7 @@ from mosaik.admin.force_new.survey import (
     replica_ids,
     survey_store,
 )
+from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.errors import ConfigError, SnapshotUnavailable
 from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor
@@ -109,6 +110,7 @@ def plan_from_bytes(text: bytes) -> RecoveryPlan:
 def make_plan(
     urls: Sequence[str],
     choose: Callable[[list[bytes]], list[bytes]] = list,
+    report: ProgressCallback = ignore_progress,
     *,
     rolled_back: bool = False,
     snapshots: Sequence[str] = (),
@@ -119,7 +121,7 @@ def make_plan(
     on a database server were rolled back, so that their nodes refuse to start on them. The snapshot
     stores at the URLs ``snapshots`` are searched besides the stores' data directories.
     """
-    logs = mark_stale([survey_store(url, choose, snapshots) for url in urls])
+    logs = mark_stale([survey_store(url, choose, report, snapshots) for url in urls])
     _require_one_cluster(logs)
     _require_quorum_lost(logs, rolled_back=rolled_back)
     eligible = [each for each in logs if not each.record.problem]

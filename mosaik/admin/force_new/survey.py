@@ -8,6 +8,7 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.restore import is_bootstrapped, read_config
 from mosaik.admin.snapshots import SnapshotFiles, search_snapshots
 from mosaik.errors import ConfigError, CorruptEntry
@@ -98,6 +99,7 @@ class SurveyedLog(NamedTuple):
 def survey_store(
     url: str,
     choose: Callable[[list[bytes]], list[bytes]],
+    report: ProgressCallback,
     snapshots: Sequence[str] = (),
 ) -> SurveyedLog:
     """Read and verify the group's log in one store. See `make_plan` for the arguments."""
@@ -110,7 +112,7 @@ def survey_store(
                 raise ConfigError(
                     f"{display_url} holds {len(groups)} logs; select one with --group"
                 )
-            surveyed = _read(display_url, engine, groups[0])
+            surveyed = _read(display_url, engine, groups[0], report)
             if surveyed.record.problem:
                 return surveyed
             log = inspect_log(engine, groups[0]).log
@@ -125,7 +127,9 @@ def survey_store(
         )
 
 
-def _read(display_url: str, engine: EngineStore, group: bytes) -> SurveyedLog:
+def _read(
+    display_url: str, engine: EngineStore, group: bytes, report: ProgressCallback
+) -> SurveyedLog:
     configurations: Sequence[Configuration] = ()
     try:
         inspected = inspect_log(engine, group)
@@ -133,7 +137,7 @@ def _read(display_url: str, engine: EngineStore, group: bytes) -> SurveyedLog:
         peer, problem = engine.record.peer.hex(), f"corrupt: {error.reason}"
         return SurveyedLog(SurvivingStore(url=display_url, peer=peer, problem=problem), group)
     hard_state, last_id = inspected.log.hard_state, inspected.log.last_id
-    corruption = find_corruption(inspected)
+    corruption = find_corruption(inspected, report)
     problem = find_problem(inspected)
     # A log that awaits repair by a leader still has its later entries, and may be the longest.
     repairable = bool(corruption) and not (problem or (inspected.loss and not inspected.repair_end))
@@ -194,9 +198,11 @@ def _intact_configs(inspected: InspectedLog) -> tuple[int, ...]:
     return tuple(i for i in inspected.log.hard_state.configs if suspect is None or i not in suspect)
 
 
-def find_corruption(inspected: InspectedLog) -> str:
+def find_corruption(inspected: InspectedLog, report: ProgressCallback) -> str:
     """Read the whole log and describe its first corruption outside a suspect tail, or return ""."""
-    for corruption in scan_inspected_log(inspected):
+    for corruption in scan_inspected_log(
+        inspected, index_reporter(inspected.log.last_pruned.index, report)
+    ):
         if not corruption.suspect:
             return f"corrupt: {corruption}"
     return ""

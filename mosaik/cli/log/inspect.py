@@ -17,6 +17,7 @@ from mosaik.cli.output import (
     format_suspect,
     print_json,
     print_lines,
+    progress_bar,
 )
 
 _Fields = list[tuple[str, object]]
@@ -110,7 +111,7 @@ def verify(url: str, data_dir: Path | None, snapshots: str | None, as_json: bool
 
     Lists every corrupt entry, and exits with status 1 if there is any problem.
     """
-    result = verify_store(url, data_dir=data_dir, snapshots=snapshots)
+    result = verify_store(url, data_dir=data_dir, snapshots=snapshots, progress=progress_bar)
     if as_json:
         print_json(result)
     else:

@@ -14,7 +14,9 @@ from mosaik.cli.options import (
     GROUP_HELP,
     config_option,
     encryption_option,
+    json_option,
 )
+from mosaik.cli.output import print_json
 from mosaik.client.settings import select_group
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
@@ -30,6 +32,7 @@ from mosaik.transport.identity import KEY_NAME, Identity
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
 @click.option("--group", metavar="NAME|ID", default="", help=GROUP_HELP)
 @encryption_option
+@json_option
 def rebind(
     url: str | None,
     config_file: str | None,
@@ -37,6 +40,7 @@ def rebind(
     snapshots: str | None,
     allow_group_access: bool,
     group: str,
+    as_json: bool,
 ) -> None:
     """Keep a log across a change of the group's parameters or key.
 
@@ -89,12 +93,22 @@ def rebind(
             snapshots=config.snapshots.url,
             other_keys=keys - {new.key.lineage},
         )
-    _print_result(result)
+    _print_result(result, as_json)
 
 
-def _print_result(result: RebindResult) -> None:
+def _print_result(result: RebindResult, as_json: bool) -> None:
     old_group, new_group = result.old.group, result.new.group
-    if old_group == new_group:
+    if as_json:
+        changed = {name: {"old": old, "new": new} for name, (old, new) in result.changes.items()}
+        print_json(
+            {
+                "url": result.url,
+                "old_group": old_group.hex(),
+                "group": new_group.hex(),
+                "changed": changed,
+            }
+        )
+    elif old_group == new_group:
         click.echo(f"group {short(new_group)}: the log already has these parameters")
     else:
         click.echo(f"group {short(old_group)} is now {short(new_group)}")

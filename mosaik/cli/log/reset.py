@@ -13,10 +13,11 @@ from mosaik.cli.options import (
     data_dir_option,
     encryption_option,
     group_option,
+    json_option,
     snapshots_option,
     yes_option,
 )
-from mosaik.cli.output import confirm
+from mosaik.cli.output import confirm, print_json
 
 
 @click.command()
@@ -26,12 +27,14 @@ from mosaik.cli.output import confirm
 @group_option
 @yes_option
 @encryption_option
+@json_option
 def reset(
     url: str | None,
     data_dir: Path | None,
     snapshots: str | None,
     group: str | None,
     yes: bool,
+    as_json: bool,
 ) -> None:
     """Discard the logs in the store at URL, even corrupt ones, and their snapshots.
 
@@ -44,10 +47,13 @@ def reset(
     plan = plan_reset(url, data_dir=data_dir, group=group, snapshots=snapshots)
     if (plan.logs or plan.missing) and not yes:
         confirm(_consequences(plan), "reset")
-    for group_id, store_id in apply_reset(plan):
-        detail = f"new store id {store_id}" if store_id else "the node may start with an empty log"
-        click.echo(f"group {group_id[:10]}: reset; {detail}")
-    if not (plan.logs or plan.missing):
+    store_ids: dict[str, str | None] = {}
+    try:
+        store_ids.update(apply_reset(plan))
+    finally:
+        # Report the logs that were discarded even if a later one fails.
+        _print_result(plan.redacted_url, store_ids, as_json)
+    if not store_ids and not as_json:
         click.echo(f"{plan.redacted_url}: the store holds no logs")
 
 
@@ -69,3 +75,12 @@ def _describe(log: StoredLogReport) -> str:
     if log.snapshot is not None:
         entries += f", its snapshot up to entry {log.snapshot.last_included.index}"
     return f"{entries}, and its vote in term {log.term}"
+
+
+def _print_result(url: str, store_ids: dict[str, str | None], as_json: bool) -> None:
+    if as_json:
+        print_json({"url": url, "stores": store_ids})
+        return
+    for group, store_id in store_ids.items():
+        detail = f"new store id {store_id}" if store_id else "the node may start with an empty log"
+        click.echo(f"group {group[:10]}: reset; {detail}")

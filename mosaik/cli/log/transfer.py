@@ -27,6 +27,7 @@ from mosaik.cli.output import (
     print_json,
     print_lines,
     print_warning,
+    progress_bar,
 )
 from mosaik.errors import ConfigError
 from mosaik.primitives.encryption import keys_in_use
@@ -44,6 +45,7 @@ from mosaik.transport.identity import KEY_NAME
 @click.option("--to-snapshots", metavar="URL", help="Copy the snapshots to this snapshot store.")
 @click.option("--decrypt", is_flag=True, help="Do not encrypt the copy.")
 @encryption_option
+@json_option
 def copy(
     source: str,
     target: str,
@@ -51,6 +53,7 @@ def copy(
     snapshots: str | None,
     to_snapshots: str | None,
     decrypt: bool,
+    as_json: bool,
 ) -> None:
     """Copy the store at SOURCE to a new store at TARGET.
 
@@ -67,11 +70,22 @@ def copy(
         snapshots=snapshots,
         target_snapshots=to_snapshots,
         decrypt=decrypt,
+        progress=progress_bar,
     )
-    total = sum(log.count for log in result.logs)
+    entries = {log.identity.group.hex(): log.count for log in result.logs}
+    if as_json:
+        print_json(
+            {
+                "from": result.source,
+                "to": result.target,
+                "entries": entries,
+                "snapshots": result.snapshots or None,
+            }
+        )
+        return
     click.echo(
-        f"{result.source} -> {result.target}: copied and verified {total:,} entries in "
-        f"{format_count(len(result.logs), 'log')}"
+        f"{result.source} -> {result.target}: copied and verified {sum(entries.values()):,} entries in "
+        f"{format_count(len(entries), 'log')}"
     )
     if result.snapshots:
         click.echo(f"The copy needs the snapshots in {result.snapshots}.")
@@ -106,6 +120,7 @@ def backup(
         data_dir=data_dir,
         snapshots=snapshots,
         salvage=salvage,
+        progress=progress_bar,
     )
     total = sum(log.count for log in logs)
     included = sum(log.snapshot is not None for log in logs)
@@ -145,6 +160,7 @@ _NEW_CLUSTER_WARNING: Final = (
 @yes_option
 @group_access_option
 @encryption_option
+@json_option
 def restore(
     file: Path,
     url: str,
@@ -154,6 +170,7 @@ def restore(
     groups: tuple[str, ...],
     yes: bool,
     allow_group_access: bool,
+    as_json: bool,
 ) -> None:
     """Create a store at URL from the backup in FILE.
 
@@ -161,7 +178,8 @@ def restore(
     joins its groups as a new replica, and votes only after the leader has promoted it.
     """
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
-    contents = check_backup(file)
+    with progress_bar("checking the backup", None) as advance:
+        contents = check_backup(file, advance)
     if keys_in_use().keys and not is_encrypted(file):
         print_warning(f"{file} is not encrypted, so the key does not show that it is genuine")
     original_peer = contents.header.peer
@@ -184,8 +202,12 @@ def restore(
         snapshots=snapshots,
         new_clusters=new_clusters,
         allow_group_access=allow_group_access,
+        progress=progress_bar,
     )
-    print_lines(_lines(result, original_peer))
+    if as_json:
+        print_json(_as_json(result))
+    else:
+        print_lines(_lines(result, original_peer))
 
 
 def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:
@@ -200,3 +222,17 @@ def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:
             yield f"  snapshot up to entry {log.snapshot.last_included.index} in {result.snapshots}"
         if not log.hard_state.cluster_id:
             yield "  this group was never bootstrapped, so it had no acknowledged entries"
+
+
+def _as_json(result: RestoreResult) -> dict[str, object]:
+    logs = [
+        {
+            "group": log.identity.group.hex(),
+            "entries": log.count,
+            "snapshot": log.snapshot.last_included.index if log.snapshot else None,
+            "store": log.hard_state.store.hex(),
+            "cluster_id": log.hard_state.cluster_id.hex(),
+        }
+        for log in result.logs
+    ]
+    return {"url": result.url, "peer": result.peer.hex(), "logs": logs}

@@ -5,7 +5,7 @@ They work on logs that no group has open, including logs that are too corrupt to
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -118,10 +118,13 @@ def _pruned_record(store: EngineStore, engine: Engine, record: LogRecord, last: 
     return replace(pruned, revision=record.revision)  # A higher one would hide a stale record.
 
 
-def scan_inspected_log(inspected: InspectedLog) -> Iterator[Finding]:
+def scan_inspected_log(
+    inspected: InspectedLog, report: Callable[[int], None] | None = None
+) -> Iterator[Finding]:
     """Read every entry that is stored or was acknowledged, and yield each run of corrupt ones.
 
-    This extends the view ``inspected.log`` to the last acknowledged index.
+    This extends the view ``inspected.log`` to the last acknowledged index. ``report`` is called
+    periodically with the index reached.
     """
     log, mark = inspected.log, inspected.mark
     last_valid, suspect = log.last_id.index, log.suspect
@@ -133,7 +136,7 @@ def scan_inspected_log(inspected: InspectedLog) -> Iterator[Finding]:
     if last > last_valid:
         # These entries were acknowledged, so each one is read and reported individually.
         log.slot.state = replace(log.slot.state, last_id=mark._replace(index=last))
-    yield from scan_entries(log, last, last_valid)
+    yield from scan_entries(log, last, last_valid, report)
     if log.last_pruned.index < mark.index and _contradicts_mark(log, mark):
         yield Finding(mark.index, mark.index, "it is not the entry that was acknowledged")
     if suspect is not None and suspect.end > last:

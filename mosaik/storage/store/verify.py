@@ -73,23 +73,29 @@ def suspect_finding(first: int, last: int) -> Finding:
     return Finding(first, last, reason, suspect=True)
 
 
-def scan_entries(log: GroupLog[Any], last: int, last_known_term: int) -> Iterator[Finding]:
+def scan_entries(
+    log: GroupLog[Any], last: int, last_known_term: int, report: _Report | None
+) -> Iterator[Finding]:
     """Yield each run of corrupt entries up to ``last``. Terms are known up to index ``last_known_term``."""
-    return _merge_adjacent(_scan(log, last, last_known_term))
+    return _merge_adjacent(_scan(log, last, last_known_term, report))
 
 
-def _scan(log: GroupLog[Any], last: int, last_known_term: int) -> Iterator[Finding]:
+def _scan(
+    log: GroupLog[Any], last: int, last_known_term: int, report: _Report | None
+) -> Iterator[Finding]:
     # The entry that the next one must continue. It is unknown after a corrupt entry.
     previous: LogId | None = log.last_pruned
     for run in read_past_corruption(log, log.last_pruned.index + 1, last):
         if isinstance(run, Finding):
             yield run
-            previous = None
+            reached, previous = run.last, None
         else:
             if previous is not None and not _continues(run[0], previous):
                 yield Finding(run[0].index, run[0].index, _BROKEN_CHAIN)
             yield from _check_entries(log, run, last_known_term)
-            previous = log_id_of(run[-1])
+            reached, previous = run[-1].index, log_id_of(run[-1])
+        if report is not None:
+            report(reached)
 
 
 def read_past_corruption(

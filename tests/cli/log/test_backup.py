@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import resource
 import signal
 from collections.abc import Callable, Generator
@@ -55,9 +56,7 @@ def test_restored_log_has_same_entries_and_new_replica_id(
     source, file = make_backup(tmp_path, capsys)
     assert file.stat().st_mode & 0o777 == 0o600
     target = url_of(backend, tmp_path / "restored")
-    assert main(["log", "restore", str(file), target]) == 0
-    assert ": 1,000 entries" in capsys.readouterr().out
-    result = run_json(capsys, "log", "inspect", target)
+    result = run_json(capsys, "log", "restore", str(file), target)
     (shown,) = result["logs"]
     assert result["peer"] == PEER.hex()
     assert (shown["entries"], shown["cluster_id"]) == (1000, CLUSTER_ID.hex())
@@ -84,9 +83,9 @@ def test_backup_to_directory_generates_file_name(tmp_path: Path, capsys: Capsys)
 def test_restore_assigns_store_to_node_in_data_dir(tmp_path: Path, capsys: Capsys) -> None:
     _, file = make_backup(tmp_path, capsys)
     node = tmp_path / "node"
-    assert main(["log", "restore", str(file), "lmdb", "--data-dir", str(node)]) == 0
+    result = run_json(capsys, "log", "restore", str(file), "lmdb", "--data-dir", str(node))
     with closing(Identity.in_directory(node)) as me:
-        assert f"restored for node {me.peer.hex()[:10]}" in capsys.readouterr().out
+        assert result["peer"] == me.peer.hex()
         store = open_storage("lmdb", peer=me.peer, data_dir=node)
         (stored,) = store.logs()
         assert (stored.group, stored.peer) == (IDENTITY.group, me.peer)
@@ -182,10 +181,11 @@ def test_interrupt_during_verification_leaves_log_quarantined(
     _, file = make_backup(tmp_path, capsys)
     target = url_of("lmdb", tmp_path)
 
-    def interrupt(*_: object) -> None:
-        signal.raise_signal(signal.SIGINT)
+    @contextmanager
+    def interrupting(what: str, _: int | None) -> Generator[Callable[[int], None]]:
+        yield lambda _: signal.raise_signal(signal.SIGINT) if what == "verifying" else None
 
-    monkeypatch.setattr("mosaik.storage.store.pool.Store.verify", interrupt)
+    monkeypatch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
     assert main(["log", "restore", str(file), target]) == 130
     assert "is incomplete" in capsys.readouterr().err
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
@@ -199,9 +199,9 @@ def test_sigterm_leaves_no_partial_backup(
     url, place = make_store("sqlite", tmp_path), tmp_path / "backups"
     place.mkdir()
 
-    async def ending(read: Callable[[], object]) -> object:
-        signal.raise_signal(signal.SIGTERM)
-        return read()
+    @contextmanager
+    def ending(*_: object) -> Generator[Callable[[int], None]]:
+        yield lambda _: signal.raise_signal(signal.SIGTERM)
 
     before = signal.signal(signal.SIGTERM, signal.SIG_IGN)  # keep pytest alive whatever happens
     keyboard = signal.getsignal(signal.SIGINT)
@@ -209,7 +209,7 @@ def test_sigterm_leaves_no_partial_backup(
         signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr("mosaik.admin.backup._read_inline", ending)
+            patch.setattr("mosaik.cli.log.transfer.progress_bar", ending)
             assert main(["log", "backup", url, str(place / "file")]) == 130
         assert signal.getsignal(signal.SIGTERM) is signal.SIG_IGN
     finally:
@@ -320,16 +320,16 @@ def test_reset_of_one_group_keeps_other_groups(tmp_path: Path, capsys: Capsys) -
     with closing(open_storage(url, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
     group = identity("other").group.hex()
-    assert main(["log", "reset", url, "--group", group[:6], "--yes"]) == 0
-    (line,) = capsys.readouterr().out.splitlines()
-    assert line.startswith(f"group {group[:10]}: reset")
+    result = run_json(capsys, "log", "reset", url, "--group", group[:6], "--yes")
+    assert list(result["stores"]) == [group]
     logs = {each["group"]: each for each in run_json(capsys, "log", "inspect", url)["logs"]}
     assert logs[group]["entries"] == 0
     assert logs[IDENTITY.group.hex()]["entries"] == 1000
 
 
+@pytest.mark.parametrize("as_json", [False, True])
 def test_reset_reports_discarded_logs_when_later_one_fails(
-    tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
+    as_json: bool, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = make_store("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
@@ -342,9 +342,12 @@ def test_reset_reports_discarded_logs_when_later_one_fails(
         return reset_log(store, group)
 
     monkeypatch.setattr("mosaik.admin.reset.reset_log", fails)
-    assert main(["log", "reset", url, "--yes"]) == 1
+    assert main(["log", "reset", url, "--yes", *["--json"] * as_json]) == 1
     out = capsys.readouterr().out
-    assert f"group {first[:10]}: reset; new store id" in out
+    if as_json:
+        assert list(json.loads(out)["stores"]) == [first]
+    else:
+        assert f"group {first[:10]}: reset; new store id" in out
 
 
 def test_reset_aborts_when_stdin_is_empty(
@@ -373,11 +376,8 @@ def test_missing_log_blocks_backup_and_can_be_reset(tmp_path: Path, capsys: Caps
     assert main(["log", "backup", url, str(tmp_path / "the.backup")]) == 1
     assert f"`mosaik log reset --group {lost.group.hex()[:10]}`" in capsys.readouterr().err
     assert not (tmp_path / "the.backup").exists()
-    assert main(["log", "reset", url, "--group", lost.group.hex()[:10], "--yes"]) == 0
-    assert (
-        capsys.readouterr().out
-        == f"group {lost.group.hex()[:10]}: reset; the node may start with an empty log\n"
-    )
+    result = run_json(capsys, "log", "reset", url, "--group", lost.group.hex()[:10], "--yes")
+    assert result["stores"] == {lost.group.hex(): None}
     with closing(open_storage(url, peer=PEER)) as store:
         assert store.log(lost).last().index == 0
         assert store.log(IDENTITY).last().index == 1000

@@ -6,11 +6,10 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
 from itertools import permutations
 from pathlib import Path
-from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -89,10 +88,10 @@ def test_round_trip_between_backends_preserves_log(
     before = content(first)
     # The data directory holds the watermark of a store on a server.
     copy = ("log", "copy", "--data-dir", str(tmp_path / "node"))
-    assert main([*copy, first, second]) == 0
-    assert "copied and verified 998 entries in 1 log" in capsys.readouterr().out
+    result = run_json(capsys, *copy, first, second)
+    assert result["entries"] == {IDENTITY.group.hex(): 998}
     assert content(second) == before
-    assert main([*copy, second, third]) == 0
+    run_json(capsys, *copy, second, third)
     assert content(third) == before
 
 
@@ -188,24 +187,17 @@ def test_full_disk_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> No
     assert is_quarantined(target, capsys)
 
 
-def interrupt_after(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    """Press Ctrl-C when the function with this import path has returned."""
-    function = resolve_name(name)
-
-    def interrupting(*arguments: object) -> None:
-        function(*arguments)
-        signal.raise_signal(signal.SIGINT)
-
-    monkeypatch.setattr(name, interrupting)
-
-
 def test_interrupted_copy_can_be_removed_and_retried(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = make_store("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
 
+    @contextmanager
+    def interrupting(*_: object) -> Generator[Callable[[int], None]]:
+        yield lambda _: signal.raise_signal(signal.SIGINT)
+
     with monkeypatch.context() as patch:
-        interrupt_after(patch, "mosaik.storage.store.log.GroupLog.append")
+        patch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
         assert main(["log", "copy", source, target]) == 130
     assert "Remove it before you retry" in capsys.readouterr().err
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
@@ -217,15 +209,20 @@ def test_interrupted_copy_can_be_removed_and_retried(
     assert content(source) == content(target)
 
 
-@pytest.mark.parametrize("step", ["copy_log", "require_equal"])
+@pytest.mark.parametrize("phase", ["copying", "comparing"])
 def test_interrupt_in_any_phase_leaves_every_log_quarantined(
-    step: str, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
+    phase: str, tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = make_store("sqlite", tmp_path), url_of("lmdb", tmp_path)
     with closing(open_storage(source, peer=PEER)) as store:
         store.log(identity("other")).append(entries(5))
 
-    interrupt_after(monkeypatch, f"mosaik.admin.copy.{step}")  # for the first of the two logs
+    @contextmanager
+    def interrupting(what: str, _: int) -> Generator[Callable[[int], None]]:
+        # The first call comes after the first log is complete.
+        yield lambda _: signal.raise_signal(signal.SIGINT) if what == phase else None
+
+    monkeypatch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
     assert main(["log", "copy", source, target]) == 130
     assert "is incomplete: do not start a node on it" in capsys.readouterr().err
     logs = run_json(capsys, "log", "inspect", target, status=1)["logs"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -194,12 +195,13 @@ def test_rebind_does_not_create_missing_store(
     assert node.rebind() == 1
     assert "there is no store" in capsys.readouterr().err
     assert not list(tmp_path.glob("rafd*"))
-    assert node.rebind(url) == 0
-    out = capsys.readouterr().out
-    assert f"group {node.log.group.hex()[:10]} is now " in out
-    assert "heartbeat_interval: 0.5 s -> 0.25 s" in out
-    assert node.rebind(url) == 0
-    assert "already has these parameters" in capsys.readouterr().out
+    assert node.rebind(url, "--json") == 0
+    result = json.loads(capsys.readouterr().out)
+    assert result["url"] == url
+    assert result["old_group"] == node.log.group.hex() != result["group"]
+    assert result["changed"]["heartbeat_interval"] == {"old": "0.5 s", "new": "0.25 s"}
+    assert node.rebind(url, "--json") == 0
+    assert json.loads(capsys.readouterr().out)["changed"] == {}
 
 
 def test_rebind_does_not_create_missing_data_dir(

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -78,6 +82,28 @@ def test_verify_accepts_store_without_logs(tmp_path: Path, capsys: Capsys) -> No
     open_storage("sqlite", peer=PEER, data_dir=tmp_path).close()
     assert main(["log", "verify", "sqlite", "--data-dir", str(tmp_path)]) == 0
     assert "holds no logs" in capsys.readouterr().out
+
+
+def test_progress_bar_appears_only_on_terminal(tmp_path: Path) -> None:
+    pytest.importorskip("rich")
+    url = make_store("sqlite", tmp_path)
+    command = [sys.executable, "-m", "mosaik", "log", "verify", url]
+    ours, theirs = pty.openpty()
+    try:
+        subprocess.run(
+            command,
+            stderr=theirs,
+            stdout=subprocess.DEVNULL,
+            check=True,
+            timeout=50,
+            env={**os.environ, "TERM": "xterm", "COLUMNS": "80"},
+        )
+        assert b"1000/1000" in os.read(ours, 65536)
+    finally:
+        os.close(ours)
+        os.close(theirs)
+    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=50)
+    assert (done.stderr, done.stdout.count("\n")) == ("", 1)
 
 
 # -- dump -------------------------------------------------------------------------------------------

@@ -37,7 +37,7 @@ from mosaik.storage.offline import open_offline
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.store import EngineStore
 from tests.cli.recover.survivors import CLUSTER_ID, contents, replica, survivor, url_of
-from tests.cli.stores import corrupt_entries
+from tests.cli.stores import corrupt_entries, run_json
 from tests.consensus.transcript import Transcript
 from tests.storage.support import entries, identity
 
@@ -47,22 +47,6 @@ MANY = 2000
 
 
 # -- planning ---------------------------------------------------------------------------------------
-
-FORCED = "forced a new cluster with this node as the only voter; start it first"
-RESET = "reset; start this node after the chosen node is leader"
-
-
-def run_plan(file: str, *urls: str) -> Any:
-    """Run `mosaik recover plan`, and return the content of its file."""
-    assert main(["recover", "plan", *urls, "-o", file]) == 0
-    return json.loads(Path(file).read_text())
-
-
-def run_apply(capsys: Capsys, file: str, url: str) -> str:
-    """Run `mosaik recover apply`, and return what it says of the store."""
-    capsys.readouterr()
-    assert main(["recover", "apply", file, url, "--yes"]) == 0
-    return capsys.readouterr().out.strip().rpartition(": ")[2]
 
 
 def test_plan_chooses_most_up_to_date_log_and_warns_of_loss(tmp_path: Path, capsys: Capsys) -> None:
@@ -173,7 +157,7 @@ def test_intact_log_is_chosen_over_corrupt_one(tmp_path: Path, capsys: Capsys) -
     corrupt_entries(tmp_path / "1.db", 5)
     before = contents(urls[1], 2)[1]
     file = str(tmp_path / "plan.json")
-    planned = run_plan(file, *urls)
+    planned = run_json(capsys, "recover", "plan", *urls, "-o", file)
     assert planned["chosen"] == urls[1]
     assert "entry 5: its checksum" in planned["surviving_stores"][0]["problem"]
     assert len(planned["lost_voters"]) == 4, "a corrupt store counts as lost"
@@ -287,10 +271,10 @@ def test_apply_forces_new_cluster_on_chosen_store_and_resets_other(
     )
     _, before = contents(chosen, 1)
     file = str(tmp_path / "plan.json")
-    planned = run_plan(file, chosen, other)
+    planned = run_json(capsys, "recover", "plan", chosen, other, "-o", file)
     assert planned["chosen"] == chosen
-    result = run_apply(capsys, file, chosen)
-    assert result == FORCED
+    result = run_json(capsys, "recover", "apply", file, chosen, "--yes")
+    assert result == {"url": chosen, "chosen": True, "already_applied": False}
     hard, after = contents(chosen, 1)
     assert after[:-1] == before, "every entry is preserved"
     assert after[-1].kind is EntryKind.CONFIG
@@ -300,11 +284,11 @@ def test_apply_forces_new_cluster_on_chosen_store_and_resets_other(
     assert hard.cluster_id not in {CLUSTER_ID, b""}
     assert hard.configs[-1] == after[-1].index
     assert hard.voted_for is None
-    result = run_apply(capsys, file, other)
-    assert result == RESET
+    result = run_json(capsys, "recover", "apply", file, other, "--yes")
+    assert result == {"url": other, "chosen": False, "already_applied": False}
     assert contents(other, 2)[1] == []
     for url in (chosen, other):
-        assert run_apply(capsys, file, url) == "the plan was already applied"
+        assert run_json(capsys, "recover", "apply", file, url, "--yes")["already_applied"]
     assert contents(chosen, 1) == (hard, after)
 
 
@@ -346,10 +330,10 @@ def test_plan_made_from_copies_applies_to_originals(tmp_path: Path, capsys: Caps
     for each in tmp_path.glob("*.db*"):
         shutil.copy(each, together)
     file, copies = str(tmp_path / "plan.json"), [url_of(together, n) for n in (1, 2)]
-    assert run_plan(file, *copies)["chosen"] == copies[1]
-    emptied, chosen = (run_apply(capsys, file, url) for url in stores)
-    assert emptied == RESET
-    assert chosen == FORCED
+    assert run_json(capsys, "recover", "plan", *copies, "-o", file)["chosen"] == copies[1]
+    emptied, chosen = (run_json(capsys, "recover", "apply", file, url, "--yes") for url in stores)
+    assert emptied == {"url": stores[0], "chosen": False, "already_applied": False}
+    assert chosen == {"url": stores[1], "chosen": True, "already_applied": False}
     assert len(contents(stores[1], 2)[1]) == 93
     assert len(contents(copies[1], 2)[1]) == 92
 
@@ -454,8 +438,10 @@ def test_one_store_is_chosen_among_identical_redacted_urls(
     assert main(["recover", "plan", *targets, "-o", str(file)]) == 0
     output = capsys.readouterr().out
     assert (output.count("chosen  "), output.count("reset  ")) == (1, 1)
-    done = [run_apply(capsys, str(file), url) for url in targets]
-    assert done == [RESET, FORCED]
+    done = [
+        run_json(capsys, "recover", "apply", str(file), url, "--yes")["chosen"] for url in targets
+    ]
+    assert done == [False, True]
     assert [len(contents(url, n)[1]) for n, url in enumerate(both, 2)] == [0, 94]
 
 

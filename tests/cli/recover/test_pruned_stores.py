@@ -9,11 +9,10 @@ import pytest
 from mosaik.admin.force_new import apply
 from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import make_plan
-from mosaik.admin.repair import repair_stores
 from mosaik.cli import main
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
 from tests.cli.pruned import CLUSTER_ID, LAST, TIME_MS, Node, spoil
-from tests.cli.stores import corrupt_entries
+from tests.cli.stores import corrupt_entries, run_json
 
 Capsys = pytest.CaptureFixture[str]
 
@@ -86,11 +85,10 @@ def test_repair_replaces_unusable_snapshot_from_another_store(
     spoil(how, *node.files())
     # These snapshots would leave a gap before or after the log.
     unfit = Node(tmp_path / "b").fill(30, (39, 95))
-    result, _ = repair_stores([node.url, unfit.url])
-    assert "up to entry 60 is unusable" in result.remaining[0].reason
+    result, _ = run_json(capsys, "recover", "repair", node.url, unfit.url, status=1)
+    assert "up to entry 60 is unusable" in result["remaining"][0]["reason"]
     fit = Node(tmp_path / "c").fill(70, (70,))
-    assert main(["recover", "repair", node.url, fit.url]) == 0
-    assert "now uses an intact snapshot up to entry 70" in capsys.readouterr().out
+    assert run_json(capsys, "recover", "repair", node.url, fit.url)[0]["snapshot"] == 70
     assert node.check().last_included.index == 70
     assert main(["log", "verify", node.url]) == 0
 

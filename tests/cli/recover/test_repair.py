@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 from pathlib import Path
 
@@ -9,7 +10,6 @@ import msgspec
 import pytest
 
 from mosaik.admin.force_new.plan import make_plan
-from mosaik.admin.repair import repair_stores
 from mosaik.cli import main
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
@@ -44,10 +44,10 @@ def test_repair_reports_entries_that_no_store_has(
     short = survivor(tmp_path, 1, voters=FOUR, count=100)
     long = survivor(tmp_path, 2, voters=FOUR, count=2000)
     corrupt_entries(tmp_path / "2.db", 8, 1500)
-    results = repair_stores([short, long])
-    assert [each.repaired for each in results] == [0, 1]
-    assert [finding.first for finding in results[1].remaining] == [1500]
-    assert main(["recover", "repair", short, long]) == 1
+    assert main(["recover", "repair", short, long, "--json"]) == 1
+    results = json.loads(capsys.readouterr().out)
+    assert [each["repaired"] for each in results] == [0, 1]
+    assert [finding["first"] for finding in results[1]["remaining"]] == [1500]
     assert make_plan([short]).chosen == short, "as the refusal to plan advises"
 
 

@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import pty
-import subprocess
-import sys
 
 import pytest
 
@@ -123,24 +119,3 @@ def test_quick_check_runs_some_rules_and_verifies_nothing(
 def test_check_refuses_unknown_rule(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "check", "memory", "--only", "LOX"]) == 1
     assert "unknown rule LOX; " in capsys.readouterr().err
-
-
-def test_progress_bar_appears_only_on_terminal() -> None:
-    pytest.importorskip("rich")
-    command = [sys.executable, "-m", "mosaik", "storage", "check", "memory", "--only", "LOG-02"]
-    ours, theirs = pty.openpty()
-    try:
-        subprocess.run(
-            command,
-            stderr=theirs,
-            stdout=subprocess.DEVNULL,
-            check=False,
-            timeout=50,
-            env={**os.environ, "TERM": "xterm", "COLUMNS": "80"},
-        )
-        assert b"1/1" in os.read(ours, 65536)
-    finally:
-        os.close(ours)
-        os.close(theirs)
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=50)
-    assert (done.returncode, done.stderr) == (7, "")

@@ -132,7 +132,9 @@ def test_scan_of_valid_log_has_no_findings(tmp_path: Path) -> None:
     write_log(disk, tmp_path)
     assert findings(disk, tmp_path) == []
     store = open_disk(disk, tmp_path)
-    assert list(scan_entries(store.log(identity()), 100, 100)) == []
+    reached: list[int] = []
+    assert list(scan_entries(store.log(identity()), 100, 100, reached.append)) == []
+    assert reached[-1] == 100
 
 
 def test_scan_reports_every_corrupt_entry(tmp_path: Path) -> None:

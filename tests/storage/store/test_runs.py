@@ -240,7 +240,7 @@ def test_store_names_one_corrupt_entry_of_a_run_and_repairs_it(tmp_path: Path) -
         assert caught.value.index == store.first_corrupt(identity(), 4) == 4
         assert [
             (each.first, each.last)
-            for each in scan_entries(log, log.last_id.index, log.last_id.index)
+            for each in scan_entries(log, log.last_id.index, log.last_id.index, None)
         ] == [(4, 4)]
         assert store.read_for_repair(identity(), 1, ALL) == ENTRIES[:3]
         assert store.read_for_repair(identity(), 5, ALL) == ENTRIES[4:] + LATER
@@ -319,7 +319,7 @@ def test_verify_finds_an_entry_that_was_corrupt_before_its_run_was_encoded(tmp_p
         log.append(written)
         assert [
             (each.first, each.last)
-            for each in scan_entries(log, log.last_id.index, log.last_id.index)
+            for each in scan_entries(log, log.last_id.index, log.last_id.index, None)
         ] == [(4, 4)]
         with pytest.raises(CorruptEntry, match="entry 4 "):
             store.verify(log)
