@@ -27,6 +27,7 @@ from mosaik.machines.events import Event, Item
 from mosaik.machines.key_value import Delete, Get, Put
 from mosaik.testing import Cluster, ClusterNode, Recorder
 from mosaik.testing.linearizability import assert_linearizable
+from mosaik.testing.processes.process import RequestFailed
 from mosaik.transport.tls import TlsTransport
 from tests.endurance.machines import Ledger, store
 from tests.endurance.member import LEDGER
@@ -232,7 +233,7 @@ class Workload:
         recorder = self._windows.pop(window)
         for site in self.sites:
             for key in _keys_of(window):
-                await recorder.query(site.node, Get(key), client=site.node.name)
+                await _read_through(site.node, recorder, key)
         operations = recorder.history.operations()
         await asyncio.to_thread(assert_linearizable, operations, KeyValueModel())
         self.counts["operations"] += len(operations)
@@ -260,6 +261,16 @@ class Workload:
             ):
                 await asyncio.sleep(0.1)
         assert books == (total, timers, timers, 0, migrations), f"{books} after {self.counts}"
+
+
+async def _read_through(node: ClusterNode, recorder: Recorder, key: str) -> None:
+    """Read a key until that succeeds. A member's own timeout is shorter than an election may take."""
+    async with asyncio.timeout(TIMEOUT):
+        while True:
+            with suppress(RequestFailed):
+                await recorder.query(node, Get(key), client=node.name)
+                return
+            await asyncio.sleep(0.1)
 
 
 def _keys_of(window: int) -> list[str]:
