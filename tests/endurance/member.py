@@ -14,15 +14,18 @@ import asyncio
 import signal
 import time
 from collections import Counter
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any, Final, NamedTuple
+from unittest.mock import patch
 
 from mosaik import Group, GroupKey, Network
 from mosaik._util.loops import run_together
 from mosaik.cli.node.run import _watch, configure_logging, exit_with_parent, run_async
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.config import Config
+from mosaik.consensus.parameters import Parameters
 from mosaik.machines.factory import create_machine
 from mosaik.streams import Gap
 from tests.endurance.machines import store
@@ -34,6 +37,9 @@ LEDGER: Final = "ledger"
 _STREAM_KEY: Final = GroupKey.from_secret(b"the key of the stream never changes")
 #: Items. A consumer that is cut off for a few seconds misses some.
 _STREAM_BUFFER: Final = 100
+#: The entries that a group keeps in memory. On a slow machine, the default number would not be
+#: reached within the warm-up, and filling up would look like a leak.
+_CACHED_ENTRIES: Final = 1024
 
 
 class Tick(NamedTuple):
@@ -146,8 +152,10 @@ def _main() -> None:
     exit_with_parent(options.parent)
     config, writer = Config.load(options.config), EventWriter()
     configure_logging(config.logging)
+    small_cache = partial(Parameters, tail_entries=_CACHED_ENTRIES)
     try:
-        run_async(_serve(config, writer.report))
+        with patch("mosaik.groups.config.Parameters", small_cache):
+            run_async(_serve(config, writer.report))
     finally:
         writer.close()
 
