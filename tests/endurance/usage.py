@@ -27,12 +27,16 @@ class _Rule(NamedTuple):
     margin: float = 0
 
 
-# Restarts and pruning make memory and disk saw-toothed, so their peaks are compared. Clients move
+def _upper_quartile(values: Sequence[float]) -> float:
+    return sorted(values)[len(values) * 3 // 4]
+
+
+# Restarts and pruning make memory and disk saw-toothed, and a write-ahead log has spikes. Clients move
 # from member to member with their connections, but a leak would raise the fewest descriptors too.
 _RULES: Final = {
-    "memory": _Rule(max, factor=1.05),
+    "memory": _Rule(_upper_quartile, factor=1.05),
     "descriptors": _Rule(min, margin=4),
-    "disk": _Rule(max, factor=1.1, margin=0.5),
+    "disk": _Rule(_upper_quartile, factor=1.1, margin=0.5),
 }
 
 
