@@ -33,11 +33,11 @@ import asyncio
 import sys
 from bisect import bisect_left, insort
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from itertools import accumulate, count
+from itertools import accumulate, count, repeat
 from threading import get_ident
 from typing import Any, Final
 
@@ -73,8 +73,8 @@ from mosaik.groups.clients.wire import (
     requests_codec,
 )
 from mosaik.groups.results import Pending, QueryResultAt, Watch, result_unavailable
-from mosaik.machines.events import INTERNAL, EventPage
-from mosaik.primitives.position import Index, applied_from
+from mosaik.machines.events import INTERNAL
+from mosaik.primitives.position import Applied, Index, applied_from
 from mosaik.primitives.session_header import SESSION_OVERHEAD
 
 #: Limits on a client's unfinished calls. Further calls are refused.
@@ -408,12 +408,8 @@ class Dispatcher:
                 seen = max(seen, reply.index)
                 if reply.outcome is _RESULTS:
                     seen = max(seen, self._on_results(reply))
-                elif (
-                    batch := self._take_answered([reply.id])
-                ).kind is not _EVENTS and reply.outcome is _RESULT:
-                    self._resolve(batch, [reply.data], reply.index)
                 else:
-                    self._on_other_reply(batch, reply)
+                    self._on_reply(self._take_answered([reply.id]), reply)
         finally:
             if seen and replies.cluster:
                 if replies.cluster != self.cluster.value:
@@ -453,76 +449,65 @@ class Dispatcher:
         ids, items = [reply.id, *reply.others], results_codec.decode(reply.data)
         if len(items) != len(ids):
             raise ProtocolViolation(f"results that do not match the calls from {reply.id} on")
-        start, index = 0, reply.index
+        start, last = 0, reply.index
         while start < len(ids):
             batch = self._take_answered(ids[start : start + _BATCH_CALLS])
-            stop = start + len(batch.values)
-            if batch.kind is _COMMAND:
-                self._resolve(batch, items[start:stop], reply.index + start)
-                index = reply.index + stop - 1
-            else:
-                self._resolve(batch, items[start:stop], reply.index)
-            start = stop
-        return index
+            stop, step = start + len(batch.values), int(batch.kind is _COMMAND)
+            self._resolve(batch, self._decode(batch, items[start:stop]), reply.index + step * start)
+            start, last = stop, reply.index + step * (stop - 1)
+        return last
 
-    def _resolve(self, batch: Batch, items: Sequence[Any], index: int) -> None:
-        """Finish a batch with items of `results_codec`. ``index`` is that of its first call."""
+    def _decode(self, batch: Batch, items: Sequence[Any]) -> Sequence[Any]:
+        if batch.kind is _EVENTS:
+            return list(map(event_page_codec.decode, items))
+        version = self.connection.welcome.version if self.connection else 1
+        return self._outcomes.decode_results(items, batch.values, version)
+
+    def _resolve(self, batch: Batch, results: Sequence[Any], index: int) -> None:
+        """Finish a batch with a result or a rejection for each call. ``index`` is that of the first."""
         if not self._finish(batch):
             return
         self._reason = ""
-        version = self.connection.welcome.version if self.connection else 1
-        results = self._outcomes.decode_results(items, batch.values, version)
-        if batch.kind is _COMMAND or batch.kind is _URGENT:
-            for pending, result, applied in zip(
-                batch.futures, results, applied_from(index), strict=False
-            ):
-                if pending.done():
-                    continue
-                if isinstance(result, MosaikError):
-                    pending.set_exception(_after_applying(result, int(applied)))
-                else:
-                    applied.result = result
-                    pending.set_result(applied)
-            return
-        for pending, result in zip(batch.futures, results, strict=True):
+        is_command = batch.kind is _COMMAND or batch.kind is _URGENT
+        indices: Iterable[Applied[Any] | None] = applied_from(index) if is_command else repeat(None)
+        for pending, result, applied in zip(batch.futures, results, indices, strict=False):
             if pending.done():
                 continue
             if isinstance(result, MosaikError):
-                pending.set_exception(result)
+                pending.set_exception(_after_applying(result, int(applied)) if applied else result)
+            elif applied is not None:
+                applied.result = result
+                pending.set_result(applied)
+            elif batch.with_index:
+                pending.set_result(QueryResultAt(result, Index(index)))
             else:
-                pending.set_result(
-                    QueryResultAt(result, Index(index)) if batch.with_index else result
-                )
+                pending.set_result(result)
 
-    def _on_other_reply(self, batch: Batch, reply: Reply) -> None:
-        """Handle a page of events, or a reply without a result. The batch has one call."""
+    def _on_reply(self, batch: Batch, reply: Reply) -> None:
+        """Handle the reply to a batch of one call."""
         outcome = reply.outcome
-        if reply.data and (outcome is Outcome.NOT_SERVED or outcome is Outcome.UNKNOWN):
-            self._reason, self._unserved_at = reply.data.decode(errors="replace"), self._loop.time()
-            self._pause()
-        if batch.id not in self._batches:
-            return
-        if outcome is Outcome.NO_RESULT:
-            self._fail(batch, result_unavailable(reply.index))
-        elif outcome is _RESULT or outcome is Outcome.ERROR:
-            self._reason = ""
+        if outcome is _RESULT or outcome is Outcome.ERROR:
             try:
                 if outcome is _RESULT:
-                    self._on_page(batch, event_page_codec.decode(reply.data))
+                    self._resolve(batch, self._decode(batch, [reply.data]), reply.index)
                 else:
                     self._on_error(batch, reply, self._outcomes.decode_error(reply.data))
             except CodecError as error:
                 self._on_error(batch, reply, error)
+        elif outcome is Outcome.NO_RESULT:
+            self._fail(batch, result_unavailable(reply.index))
         else:
-            if outcome is Outcome.NO_SESSION and batch.session is self._session:
-                self._session = ClientSession(int.from_bytes(reply.data[:8]))
-            self._retry(batch, is_unknown=outcome is Outcome.UNKNOWN)
-
-    def _on_page(self, batch: Batch, page: EventPage) -> None:
-        if self._finish(batch) and not batch.futures[0].done():
-            batch.futures[0].set_result(page)
+            if reply.data and outcome is not Outcome.NO_SESSION:
+                self._reason = reply.data.decode(errors="replace")
+                self._unserved_at = self._loop.time()
+                self._pause()
+            if batch.id in self._batches:
+                if outcome is Outcome.NO_SESSION and batch.session is self._session:
+                    self._session = ClientSession(int.from_bytes(reply.data[:8]))
+                self._retry(batch, is_unknown=outcome is Outcome.UNKNOWN)
 
     def _on_error(self, batch: Batch, reply: Reply, error: MosaikError) -> None:
+        self._reason = ""
         if isinstance(error, Offline):
             error.commands = batch.values
         elif batch.kind is _COMMAND and reply.index:
