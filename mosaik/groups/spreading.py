@@ -40,8 +40,9 @@ from mosaik.primitives.ids import Digest
 
 #: A node with fewer groups moves no leaders.
 MIN_GROUPS: Final = 16
-#: Seconds between two rounds over the node's groups.
+#: Seconds between two rounds over the node's groups, while a move is planned and while none is.
 _ROUND_INTERVAL: Final = 2.0
+_IDLE_INTERVAL: Final = 8.0
 #: The most transfers at one time, and the seconds between two such lots.
 _MAX_TRANSFERS: Final = 8
 _TRANSFER_PAUSE: Final = 0.1
@@ -96,7 +97,8 @@ class LeaderSpreader:
             for start in range(0, len(due), _MAX_TRANSFERS):
                 await asyncio.gather(*map(self._move, due[start : start + _MAX_TRANSFERS]))
                 await asyncio.sleep(_TRANSFER_PAUSE)
-            await asyncio.sleep(_ROUND_INTERVAL)
+            has_plans = any(plan.target for plan in self._plans.values())
+            await asyncio.sleep(_ROUND_INTERVAL if has_plans else _IDLE_INTERVAL)
         self._task = None
 
     def _is_due(self, running: RunningGroup, now: float) -> bool:

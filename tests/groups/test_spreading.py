@@ -35,7 +35,7 @@ CONFIG = fast(
 
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("_ROUND_INTERVAL", "_TRANSFER_PAUSE", "_MIN_DELAY"):
+    for name in ("_ROUND_INTERVAL", "_IDLE_INTERVAL", "_TRANSFER_PAUSE", "_MIN_DELAY"):
         monkeypatch.setattr(spreading, name, 0.02)
 
 
