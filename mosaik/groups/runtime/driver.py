@@ -97,7 +97,8 @@ log = logging.getLogger("mosaik.groups")
 _STEP_BYTES: Final = 128 * 1024
 #: A leader whose write takes this many times as long as the followers' commit hands over.
 _SLOWER: Final = 3
-#: A follower may gather committed entries for this many seconds, up to this count; see `_gathers`.
+#: A follower may gather committed entries for this many seconds per group of its node, since busy groups
+#: take turns, and up to this count; see `_gathers`. Housekeeping ends the wait in any case.
 _APPLY_DELAY: Final = 0.01
 _APPLY_ENTRIES: Final = 32
 
@@ -133,6 +134,7 @@ class Driver:
         self._core_due = inf
         #: The time until which committed entries may be gathered.
         self._gather_until = -inf
+        self._group_ids = peering.group_ids()
         #: The recorded settings and the core's timeouts, from which `CorePort.settings` was derived.
         self._settings: tuple[GroupSettings | None, Timeouts | None] = (None, None)
         #: The cluster id of the core that was detached last.
@@ -303,7 +305,7 @@ class Driver:
                 may_skip = has_written and not port.has_requests
                 host.applier.advance_later(self._apply_limit(view), may_skip=may_skip)
                 if not may_skip:
-                    self._gather_until = now + _APPLY_DELAY
+                    self._gather_until = now + max(1, len(self._group_ids)) * _APPLY_DELAY
         if port.has_requests:
             self._requests.after_step(now)
         host.poll_timers()

@@ -309,3 +309,15 @@ async def test_only_unwatched_follower_gathers_few_entries_until_last_is_committ
         await harness.run_routine_step(sends=True)
         applied.append(harness.host.applier.applied)
     assert applied == expected
+
+
+async def test_follower_gathers_longer_on_node_with_more_groups(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(BondTable, "send", lambda bonds, messages: None)
+    harness, loop = await replicating(), asyncio.get_running_loop()
+    harness.core.is_leader = False
+    harness.driver._group_ids = dict.fromkeys([b"a", b"b", b"c"]).keys()
+    before, wait = loop.time(), 3 * driver._APPLY_DELAY
+    await harness.run_routine_step(sends=True)
+    assert before + wait <= harness.driver._gather_until <= loop.time() + wait
