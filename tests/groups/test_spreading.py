@@ -46,6 +46,10 @@ async def close(groups: list[CounterGroup]) -> None:
     await asyncio.gather(*(each.close() for each in groups))
 
 
+def no_target(running: object) -> None:
+    """Stand in for `spreading._target`, so that no leader moves."""
+
+
 def peer_of(group: CounterGroup) -> PeerId:
     return group._running.node.peer
 
@@ -109,7 +113,7 @@ async def test_leaders_spread_under_load_and_no_command_fails(
 ) -> None:
     nodes = [await world.node() for _ in range(3)]
     with monkeypatch.context() as patch:
-        patch.setattr(spreading, "_target", lambda running: None)
+        patch.setattr(spreading, "_target", no_target)
         handles = join_many(nodes, 48, CONFIG)
         await until(lambda: all(map(is_formed, handles)), 200)
     groups = [handles[start : start + 3] for start in range(0, len(handles), 3)]
@@ -174,7 +178,8 @@ async def test_chosen_leader_stays_until_a_bond_changes(misplaced: Pair) -> None
     await target._running.caught_up()
     await run_rounds(spreader, leader)
     assert leader.is_leader
-    await next(iter(leader.bonds())).close()
+    # Without its bond to the preferred leader, the group could move to the third node.
+    await next(bond for bond in leader.bonds() if bond.remote != peer_of(target)).close()
     await move()
 
 

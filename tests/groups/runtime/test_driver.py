@@ -314,7 +314,7 @@ async def test_only_unwatched_follower_gathers_few_entries_until_last_is_committ
 async def test_follower_gathers_longer_on_node_with_more_groups(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(BondTable, "send", lambda bonds, messages: None)
+    monkeypatch.setattr(BondTable, "send", Mock())
     harness, loop = await replicating(), asyncio.get_running_loop()
     harness.core.is_leader = False
     harness.driver._group_ids = dict.fromkeys([b"a", b"b", b"c"]).keys()
