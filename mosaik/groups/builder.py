@@ -75,14 +75,11 @@ class _Stage:
         self._policy: SnapshotPolicy | None = None
 
     def with_consensus_config(self, config: ConsensusConfig) -> Self:
-        """Set the consensus parameters.
+        """Return a new stage with these consensus parameters.
 
         Args:
             config: The parameters. They replace, as a whole, the node's configured parameters and
                 those of any earlier call.
-
-        Returns:
-            A new stage. This stage is unchanged.
 
         Raises:
             ConfigError: ``config`` is not a `ConsensusConfig`.
@@ -94,14 +91,12 @@ class _Stage:
         return stage
 
     def with_snapshots(self, policy: SnapshotPolicy | None) -> Self:
-        """Set when this node takes snapshots and prunes its log. Members may use different policies.
+        """Return a new stage that sets when this node takes snapshots and prunes its log.
 
         Args:
             policy: The policy, or None for `SnapshotPolicy.disabled`. It replaces the node's
                 ``[snapshots]`` settings, except that their ``url`` applies if it names no store.
-
-        Returns:
-            A new stage. This stage is unchanged.
+                Members may use different policies.
 
         Raises:
             ConfigError: ``policy`` is neither a `SnapshotPolicy` nor None.
@@ -113,18 +108,15 @@ class _Stage:
         return stage
 
     def require_ticket(self, validator: TicketValidator) -> Self:
-        """Admit only peers that hold a ticket which ``validator`` accepts.
+        """Return a new stage that admits only peers with a ticket which ``validator`` accepts.
 
         Each call adds to the validators of the node's configuration, and a peer must satisfy all of
         them. The validators and their order are part of the group id. A validator replaces an
-        earlier one that has the same signature.
+        earlier one that has the same signature. A group joined from this stage does not require
+        the ticket.
 
         Args:
             validator: The validator, for example a `mosaik.tickets.Jwt`.
-
-        Returns:
-            A new stage. This stage is unchanged: a group joined from it does not require the
-            ticket.
 
         Raises:
             ConfigError: ``validator`` is not a `TicketValidator` instance.
@@ -158,16 +150,13 @@ class KeyStage(_Stage):
     }
 
     def with_state_machine(self, machine: StateMachine[C, Q, R]) -> MachineStage[C, Q, R]:
-        """Set the state machine that the group replicates.
+        """Return a new stage with the state machine that the group replicates.
 
         The group calls the machine's ``reset()`` when it starts. It then restores the newest
         snapshot, if there is one, and replays the log. Each replica needs its own instance.
 
         Args:
             machine: The state machine. Its ``signature()`` is part of the group id.
-
-        Returns:
-            A new stage. This stage is unchanged.
 
         Raises:
             ConfigError: ``machine`` is not a `StateMachine`, one of its methods is ``async def``,
@@ -253,7 +242,7 @@ class MachineStage(_Joinable[C, Q, R]):
         *,
         allow_volatile: bool = False,
     ) -> StorageStage[C, Q, R]:
-        """Set where this node stores the group's log. Members may use different backends.
+        """Return a new stage that sets where this node stores the log. Members may use different backends.
 
         Args:
             storage: A backend name such as ``"lmdb"`` (stored in the node's data directory), a
@@ -262,9 +251,6 @@ class MachineStage(_Joinable[C, Q, R]):
                 groups of one node may share an instance.
             allow_volatile: Accept a store that loses its data when the process dies. The memory
                 backend does not need this flag.
-
-        Returns:
-            A new stage. This stage is unchanged.
 
         Raises:
             ConfigError: ``storage`` is none of these. For an incomplete `Storage`, the message

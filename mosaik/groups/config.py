@@ -335,12 +335,7 @@ class ConsensusConfig:
         return {it.name: _format_component(getattr(self, it.name)) for it in fields(self)[:8]}
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
-        """Return these settings in the form that the consensus core takes.
-
-        Args:
-            group: The group id.
-            volatile: True if this node's store loses its data when the process dies.
-        """
+        """Return the core's form of these settings. A ``volatile`` store dies with the process."""
         preference = self.leadership
         return Parameters(
             group=group,

@@ -68,8 +68,6 @@ class Group(Generic[C, Q, R]):
         self._open = True
         running.handles += 1
 
-    # -- state --------------------------------------------------------------------------------------
-
     @property
     def id(self) -> Digest:
         """The group id. It is the same on every member."""
@@ -149,8 +147,6 @@ class Group(Generic[C, Q, R]):
         """Return the conditions that can be awaited, as in ``await group.when().online()``."""
         require_loop(self._loop, self)
         return When(self._running.state, self._running.node.peer)
-
-    # -- commands and queries -----------------------------------------------------------------------
 
     @overload
     def execute(
@@ -373,8 +369,6 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         return await self._running.host.watchers.read(request)
 
-    # -- inspection, snapshots and backup -----------------------------------------------------------
-
     async def inspect(self) -> GroupReport:
         """Return a report of this node's view of the group: leader, members, log and problems.
 
@@ -413,14 +407,11 @@ class Group(Generic[C, Q, R]):
         return stream_group(self._running)
 
     async def backup(self, path: str | os.PathLike[str]) -> int:
-        """Write the newest snapshot and the committed log to a new file while the group keeps running.
+        """Write the newest snapshot and the committed log to a new file at ``path``, while the group runs.
 
         The backup holds every command that was acknowledged before the call. If a majority of a
         volatile group has lost the log, the backup holds this node's whole log instead. Restore it
         with ``mosaik log restore``. If the node has an encryption key, the file is encrypted with it.
-
-        Args:
-            path: The file to create.
 
         Returns:
             The size of the file in bytes.
@@ -482,8 +473,6 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         return await finish_key_rotation(self._running)
 
-    # -- membership ---------------------------------------------------------------------------------
-
     async def reconfigure(self, **values: Unpack[Changes]) -> ConsensusConfig:
         """Change timeouts or ``max_voters`` on every member, through the log. Any member may call this.
 
@@ -523,12 +512,9 @@ class Group(Generic[C, Q, R]):
         await transfer(self._running, peer)
 
     async def remove(self, peer: PeerId) -> None:
-        """Remove another member from the group permanently. Any member may call this.
+        """Remove the member ``peer`` from the group permanently. Any other member may call this.
 
         Stop the peer first. A peer that is still running and has the group key joins again.
-
-        Args:
-            peer: The member to remove.
 
         Raises:
             GroupError: ``peer`` is not a member, or is this node. Use `leave` for this node.
@@ -559,8 +545,6 @@ class Group(Generic[C, Q, R]):
         await leave(self._running, end_cluster=end_cluster)
         self._open = False
         self._running.handles -= 1
-
-    # -- closing ------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Close this handle. Closing the last handle stops the group on this node.

@@ -267,7 +267,7 @@ class GroupKey:
 
     @classmethod
     def from_validator(cls, validator: HasSignature) -> Self:
-        """Derive a key from a ticket validator. Nodes with the same validator get the same key.
+        """Derive a key from the signature of a ticket ``validator``. Equal validators give equal keys.
 
         The key separates groups that have different validators. **In general it is not secret**:
 
@@ -281,9 +281,6 @@ class GroupKey:
 
         Always call `require_ticket` with the same validator. Use `generate` instead if unauthorized
         peers must not get as far as presenting a ticket. The key cannot `issue` credentials.
-
-        Args:
-            validator: The validator whose signature the key is derived from.
         """
         member = validator.signature
         signature = member() if callable(member) else member
@@ -422,7 +419,6 @@ class KeyRing:
         self._watchers: list[Callable[[], None]] = []
 
     def find(self, fingerprint: bytes) -> GroupKey | None:
-        """Return the accepted key with this fingerprint, or None."""
         return next((key for key in self.accepted if key.fingerprint == fingerprint), None)
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:

@@ -191,7 +191,6 @@ class Watch(Generic[T]):
         return pending
 
     def changed(self) -> Pending[T]:
-        """Return a future for the next value."""
         before = self.value
         return self.until(lambda value: value != before)
 

@@ -26,10 +26,7 @@ ABANDONED_KEPT: Final = 64
 class LogId(NamedTuple):
     """The term, index and chained checksum of a log entry. `LogId()` is the position before entry 1.
 
-    Attributes:
-        term: The entry's term.
-        index: The entry's index.
-        checksum: The entry's checksum, which the next entry holds as `previous`.
+    The next entry holds `checksum` as its `previous`.
     """
 
     term: Count = 0

@@ -28,14 +28,8 @@ SIGNATURE_SIZE: Final = 64
 #: The maximum size of an encoded entry in bytes: enough for about 1,000 groups and a few large
 #: tickets.
 MAX_ENTRY_SIZE: Final = 64 * 1024
-
-#: The maximum number of groups in an entry.
 MAX_GROUPS: Final = 1024
-
-#: The maximum number of streams that an entry announces.
 MAX_STREAMS: Final = 128
-
-#: The maximum number of tickets in an entry.
 MAX_TICKETS: Final = 32
 
 #: The maximum number of tickets of one class. A validator tries every ticket of its class.

@@ -134,9 +134,6 @@ def _can_bootstrap(core: Core, voters: int) -> bool:
     return voters >= _expected_voters(core) and not alone and not core.bootstrap.gate.closed
 
 
-# -- proposing --------------------------------------------------------------------------------------
-
-
 def _propose_if_due(core: Core) -> None:
     """Make a proposal once the conditions have held for as long as this replica's rank requires."""
     state = core.bootstrap
@@ -263,9 +260,6 @@ def _drive(core: Core) -> None:
     decide(core)
 
 
-# -- accepting --------------------------------------------------------------------------------------
-
-
 def accept(core: Core, proposal: BootstrapProposal) -> None:
     """Bind this incarnation to a proposal."""
     core.bind_to_proposal(proposal)
@@ -354,7 +348,6 @@ def on_bootstrap_reply(core: Core, sender: Replica, reply: BootstrapReply) -> bo
 
 
 def _is_first_candidate(core: Core, proposal: BootstrapProposal) -> bool:
-    """Return True if this replica made the proposal and is still the candidate of term 1."""
     return core.role is RaftRole.CANDIDATE and core.term == 1 and proposal.proposer == core.me
 
 
@@ -364,9 +357,6 @@ def _on_rejected(core: Core) -> None:
         core.report(EventKind.BUG, "the proposal of a bootstrapped cluster was rejected")
     else:
         incarnation.end_incarnation(core)
-
-
-# -- deciding ---------------------------------------------------------------------------------------
 
 
 def is_undecided(core: Core) -> bool:

@@ -34,7 +34,6 @@ def on_leader_contact(core: Core) -> None:
 
 
 def _wants_to_join(core: Core) -> bool:
-    """Return True if this replica may be a non-member and has not asked to leave."""
     return not core.leave.tokens and _may_be_non_member(core)
 
 

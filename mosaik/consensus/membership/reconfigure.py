@@ -153,9 +153,6 @@ def on_commit(core: Core) -> None:
     next_change(core)
 
 
-# -- adding -----------------------------------------------------------------------------------------
-
-
 def on_join_request(core: Core, sender: Replica, request: JoinRequest) -> None:
     """Queue a replica that wants to become a learner."""
     member = request.member
@@ -199,9 +196,6 @@ def _add_learner(core: Core) -> None:
         return
 
 
-# -- promoting --------------------------------------------------------------------------------------
-
-
 def is_caught_up(core: Core, learner: Member, *, as_successor: bool = False) -> bool:
     """Return True if a learner has kept up with the log for long enough (thesis §4.2.1).
 
@@ -228,14 +222,12 @@ def can_promote(core: Core, learner: Member) -> bool:
 
 
 def _is_staying(core: Core, replica: Replica) -> bool:
-    """Return True unless this leader was asked to remove the replica."""
     return replica not in core.reconfigure.removals and not (
         replica == core.me and core.leave.tokens
     )
 
 
 def _best_learner(core: Core, *, as_successor: bool = False) -> Member | None:
-    """Return the caught-up learner that is first in line for promotion, if there is one."""
     ready = [
         member
         for member in core.configuration.members
@@ -285,9 +277,6 @@ def promote(core: Core, member: Member) -> None:
         joined=member.joined,
     )
     propose(core, core.configuration.with_member(voter))
-
-
-# -- choosing members to remove ---------------------------------------------------------------------
 
 
 def _due_for_removal(core: Core) -> Iterator[Replica]:
@@ -365,9 +354,6 @@ def cancel_replacement(core: Core, replica: Replica) -> None:
     removal = core.reconfigure.removals.get(replica)
     if removal is not None and not removal.waiters:
         del core.reconfigure.removals[replica]
-
-
-# -- removing ---------------------------------------------------------------------------------------
 
 
 def on_leave_request(core: Core, sender: Replica, request: LeaveRequest) -> None:

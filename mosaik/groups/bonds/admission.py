@@ -89,7 +89,6 @@ class Admission:
             del self._verdicts[peer]
 
     def retain(self, entries: Iterable[SignedPeerEntry]) -> None:
-        """Remove the verdicts on all entries except these."""
         kept = set(entries)
         for peer in [peer for peer, each in self._verdicts.items() if each.entry not in kept]:
             del self._verdicts[peer]

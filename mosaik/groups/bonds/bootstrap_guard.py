@@ -123,7 +123,6 @@ class BootstrapGuard:
         return now + per_group * (len(self._mesh.peering.group_ids()) - 1)
 
     def gate(self) -> BootstrapGate:
-        """Compute the gate for the next step of a replica without a log."""
         now, status = self._loop.time(), self._node.bootstrap_status()
         unreached = bool(status.addresses) and not status.is_reached
         if self._connected_at is None and not unreached:

@@ -32,7 +32,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-#: At most this many differing groups are reported in one run.
 _MAX_REPORTED: Final = 256
 _NOT_SET: Final = "not set"
 

@@ -194,7 +194,6 @@ class BondKeys:
         keys.watch(self._on_change)
 
     def proven(self, bond: Bond) -> GroupKey | None:
-        """Return the newest accepted key that the peer has proved, or None."""
         link, message = self._bonds[bond]
         return self._handshake.proven_key(link, message.proofs)
 

@@ -115,7 +115,6 @@ class Peering:
                     self._preferred[peer] = other
 
     def group_ids(self) -> KeysView[bytes]:
-        """Return the ids of the groups that run on this node."""
         return self._groups.keys()
 
     def require_room(self, running: int) -> None:
@@ -141,7 +140,6 @@ class Peering:
             self._publish()
 
     def remove(self, group_id: Digest) -> None:
-        """Undo `add`."""
         config, _ = self._groups.pop(group_id)
         self._node.badges.remove(config.key.lineage)
         if not self._groups and self._unwatch is not None:

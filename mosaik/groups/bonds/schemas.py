@@ -65,7 +65,6 @@ class SchemaCheck:
         self._mismatches: dict[PeerId, _Mismatch] = {}
 
     def info(self) -> MachineInfo:
-        """Return what this node tells a peer about its machine."""
         cluster_id, in_force = self._status()
         return MachineInfo(
             len(self._schemas), self._auto_upgrade, self._digests, in_force, cluster_id
@@ -93,7 +92,6 @@ class SchemaCheck:
         return error
 
     def forget(self, peer: PeerId) -> None:
-        """Forget a difference from a peer, which now has a bond or has left."""
         self._mismatches.pop(peer, None)
 
     def mismatch(self, is_listed: Callable[[PeerId], bool]) -> GroupMismatch | None:

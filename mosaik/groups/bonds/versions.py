@@ -24,7 +24,6 @@ class VersionRange(NamedTuple):
     highest: _Version
 
     def highest_common(self, other: VersionRange) -> int | None:
-        """Return the version to use with a peer that speaks ``other``, or None if there is none."""
         version = min(self.highest, other.highest)
         return version if version >= max(self.lowest, other.lowest) else None
 

@@ -87,12 +87,10 @@ class ClientAcceptor:
         self._ended: deque[tuple[tuple[bytes, str], str]] = deque(maxlen=_MAX_ENDED)
 
     def on_ended(self, running: RunningGroup) -> None:
-        """Remember a group that has ended."""
         why = f"; it ended because of {running.cause_summary}" if running.cause is not None else ""
         self._ended.appendleft((_family(running), _NOT_RUNNING + why))
 
     def accept(self, link: Link) -> None:
-        """Start the handshake of an incoming link."""
         if len(self._half_open) >= _MAX_HALF_OPEN:
             oldest = next(iter(self._half_open))
             oldest.close(CloseReason.TOO_MANY, "too many handshakes at once")

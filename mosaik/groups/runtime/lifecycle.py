@@ -221,8 +221,6 @@ class RunningGroup:
             return name
         return f"{name} ({type(error.__cause__ or error).__name__} at index {error.index})"
 
-    # -- opening, serving and reopening -------------------------------------------------------------
-
     async def _run(self, after: asyncio.Task[None] | None) -> None:
         if after is not None:
             await asyncio.wait([after])
@@ -265,8 +263,7 @@ class RunningGroup:
                 await self._serve_once()
             except StorageError as error:
                 if self.has_ended and self.cause is not None:
-                    # The group had already ended for another reason. Keep that reason and its
-                    # cause.
+                    # The group had already ended for another reason. Keep that one and its cause.
                     raise self.cause from self.cause.__cause__
                 corruption = error if isinstance(error, CorruptEntry) else None
                 permanent = isinstance(error, _PERMANENT_ERRORS) or error is self._corruption
@@ -502,8 +499,6 @@ class RunningGroup:
                 await self._archive.store.close()
         self.state.end(self.terminated)
         self._on_ended(self)
-
-    # -- operations of the handles ------------------------------------------------------------------
 
     def terminated(self) -> GroupTerminated:
         """Return a new `GroupTerminated` error whose cause is the error that ended the group, if any."""

@@ -44,7 +44,6 @@ class Roster:
         running.mesh.statuses.describe = partial(describe_to_peer, running)
 
     def on_ended(self, running: RunningGroup) -> None:
-        """Keep the totals of a group that has ended."""
         del self._running[running]
         self._ended.add(running)
 

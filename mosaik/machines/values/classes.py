@@ -191,7 +191,6 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
         name: The name of the class, or of the function for `is_factory`.
         module: Where the class is defined. Empty unless another declared class has the same name.
         fields: The fields that the writer's class has.
-        names: The names of the parts.
         has_identity: Whether the value gets a number, by which later tokens can refer to it.
         is_factory: Whether the value is the factory of a `defaultdict`, and not an instance.
     """
@@ -208,9 +207,6 @@ class Layout(NamedTuple):
     """How to build a value from the parts that follow a header. The class may have changed since.
 
     Attributes:
-        shape: The shape of the class.
-        names: The names of the saved parts.
-        has_identity: See `Header`.
         added: The fields that the saved parts lack, which get their defaults.
         removed: The saved fields that the class lacks.
     """

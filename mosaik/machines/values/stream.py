@@ -127,9 +127,7 @@ def flat_shape(cls: Any) -> Shape | None:
 class Writer:
     """The writer of one stream. Objects may be shared between the values that it writes.
 
-    Args:
-        classes: The classes that may occur.
-        capture: The view in which to read mutable objects. By default they are read as they are.
+    It reads mutable objects through `capture`, or else as they are.
     """
 
     def __init__(self, classes: Classes, capture: Capture | None = None) -> None:
@@ -148,11 +146,7 @@ class Writer:
             yield from _chunks(tokens)
 
     def tokens(self, value: Any, path: str = "value") -> Iterator[list[Any]]:
-        """Write a value as lists of tokens.
-
-        Raises:
-            UnsupportedValue: A part cannot be saved. The message extends `path` to that part.
-        """
+        """Write a value as lists of tokens. `UnsupportedValue` extends `path` to the part at fault."""
         tokens: list[Any] = []
         stack: list[_Frame] = []
         frame: _Frame | None = _ROOT, (), (value,), 0, 0

@@ -59,7 +59,6 @@ class RecordField(NamedTuple):
 
     @property
     def since(self) -> int:
-        """The machine version that added the field."""
         return since_of(self.annotation)
 
     @property

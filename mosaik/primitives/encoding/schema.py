@@ -127,7 +127,6 @@ class _Describer:
         self._recursive: set[int] = set()
 
     def describe(self, part: inspect.Type, path: str, note: str = "") -> Iterator[tuple[str, str]]:
-        """Yield the entries of a part."""
         shapes: list[str] = []
         members = sorted(members_of(part), key=lambda it: repr(getattr(it, "tag", None)))
         later = [it for it, since in self._marks.constants(part).items() if since > self._version]

@@ -81,7 +81,6 @@ class StorageChoice:
         return isinstance(self.storage, str) and self.storage in ("memory", MEMORY)
 
     def same_as(self, other: StorageChoice) -> bool:
-        """Return True if both choices are the same object or the same text."""
         mine, theirs = self.storage, other.storage
         return mine is theirs or (isinstance(mine, str) and mine == theirs)
 

@@ -124,8 +124,6 @@ class SnapshotManager:
         """Why the last snapshot failed, in words that quote no data. Empty if it succeeded."""
         host.snapshots = self
 
-    # -- opening and closing ------------------------------------------------------------------------
-
     def attach(
         self,
         archive: SnapshotArchive | None,
@@ -178,8 +176,6 @@ class SnapshotManager:
             self._last_index, self._last_size = index_of(recorded), recorded.size
         self._port.publisher.on_committed(point.last.index)
         self._host.on_restored()
-
-    # -- operations ---------------------------------------------------------------------------------
 
     async def take(self) -> SnapshotRef:
         """Return a recorded snapshot that includes everything applied so far. Take one if necessary."""
@@ -249,8 +245,6 @@ class SnapshotManager:
         if self.inventory is not None:
             self.inventory.discard(snapshot)
             self._port.wake()
-
-    # -- choosing a job -----------------------------------------------------------------------------
 
     def on_applied(self) -> None:
         """Call `poll` if the entries that were just applied can have made a job due."""
@@ -391,8 +385,6 @@ class SnapshotManager:
             self._retry_timer.cancel()
             self._retry_timer = None
 
-    # -- taking, pruning and cleaning ---------------------------------------------------------------
-
     def _view(self) -> View:
         view = self._port.view
         assert view is not None, "jobs are cancelled when the core is detached"
@@ -477,7 +469,6 @@ class SnapshotManager:
     def record(
         self, kind: str, verb: str, snapshot: SnapshotRef, started_at: float, suffix: str = ""
     ) -> None:
-        """Record a finished job on a snapshot as an event."""
         index, size, seconds = index_of(snapshot), snapshot.size, self._loop.time() - started_at
         message = f"{verb} snapshot at index {index} ({size} bytes) in {seconds:.2f} s{suffix}"
         self._port.activity.record(kind, message, index=index, size=size, seconds=round(seconds, 3))
@@ -522,8 +513,6 @@ class SnapshotManager:
         except Exception as error:  # noqa: BLE001 - as in `_take`
             inventory.has_garbage = True
             self._pause_after("unused snapshots could not be deleted", error)
-
-    # -- restoring ----------------------------------------------------------------------------------
 
     async def _restore(self) -> None:
         """Make the machine whole again, at or after the pruned index. An error ends the group."""

@@ -91,8 +91,6 @@ class Failures:
         found = sorted(self._judge.blockers) if self._judge is not None else []
         return ", ".join(short(each.peer) for each in found) or "the leader"
 
-    # -- events -------------------------------------------------------------------------------------
-
     def on_raised(self, error: ApplyError) -> bool:
         """Stop at the command that raised. Return False if it cannot be voided."""
         if not self._can_rebuild or self.pending is not None or error.index <= self._inherited:
@@ -182,8 +180,6 @@ class Failures:
             judge.on_released(bond, request.replica, message.ceiling)
         else:
             judge.on_request(bond, request)
-
-    # -- housekeeping -------------------------------------------------------------------------------
 
     def poll(self) -> None:
         """Do what is due. Raise `ApplyError` if a peer has applied the command that raised here."""

@@ -13,9 +13,7 @@ A member can still be rolled back between the leader's decision and the commit. 
 The leader proposes only when it has applied everything that earlier leaders committed, and has one
 proposal outstanding at most. A duplicate would be harmless, because the version never decreases.
 
-Theory of operation
--------------------
-The version in force never decreases. A command that fits the version that this node has applied
+**The gate.** The version in force never decreases. A command that fits the version that this node has applied
 therefore fits at any later position in the log, and passes at once.
 
 Any other command may only seem too new, because this node has yet to apply the activation. It keeps
