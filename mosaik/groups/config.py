@@ -407,11 +407,6 @@ class ConsensusConfigBuilder:
         return ConsensusConfig.from_mapping(dict(self._settings))
 
 
-def _require_digest(name: str, value: object) -> None:
-    if not isinstance(value, Digest):
-        raise ConfigError(f"{name} must be a Digest, such as Digest('orders 1'), not {value!r}")
-
-
 class GroupConfig:
     """The identity of a group: its id and the components that the id is derived from.
 
@@ -451,7 +446,10 @@ class GroupConfig:
         self.keys = KeyRing(key)
         self.consensus = consensus
         self.auth = tuple(auth)
-        _require_digest("the machine's signature()", machine)
+        if not isinstance(machine, Digest):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
+            raise ConfigError(
+                f"the machine's signature() must be a Digest, such as Digest('orders 1'), not {machine!r}"
+            )
         tickets = {f"ticket.{n}": signature_of(v).hex() for n, v in enumerate(self.auth)}
         self.components: Mapping[str, str] = {
             **consensus.components,

@@ -9,7 +9,7 @@ import re
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final, Protocol, Self, runtime_checkable
+from typing import Final, Protocol, Self
 
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
@@ -45,7 +45,6 @@ _KEY: Final = rb"[0-9a-fA-F]{64}(?:\.[0-9a-fA-F]{64}\.[0-9]{1,9})?(?:\.public)?"
 _KEYS: Final = re.compile(rb"%b(?:\s+%b)?" % (_KEY, _KEY))
 
 
-@runtime_checkable
 class HasSignature(Protocol):
     """An object with a signature that is equal on every node, such as a ticket validator."""
 

@@ -6,6 +6,7 @@ signed, versioned `PeerEntry`. Any peer can relay the entry, because the signatu
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
 from typing import Annotated, Any, Final, NamedTuple, Self
@@ -43,10 +44,11 @@ _FORMAT: Final = 1
 class SecretKey:
     """A node's Ed25519 private key. It is omitted from `repr` and cannot be pickled."""
 
-    __slots__ = ("_key", "peer")
+    __slots__ = ("peer", "private_key")
 
     def __init__(self, key: Ed25519PrivateKey) -> None:
-        self._key = key
+        self.private_key: Final = key
+        """The `cryptography` key object, which signs the node's TLS certificate."""
         self.peer: Final = PeerId.from_bytes(key.public_key().public_bytes_raw())
         """The public key, which is the id of the node."""
 
@@ -68,16 +70,11 @@ class SecretKey:
 
     def reveal(self) -> bytes:
         """Return the 32 secret bytes, for example to store them in a secret manager."""
-        return self._key.private_bytes_raw()
+        return self.private_key.private_bytes_raw()
 
     def sign(self, message: bytes) -> bytes:
         """Return the 64-byte signature of `message`."""
-        return self._key.sign(message)
-
-    @property
-    def private_key(self) -> Ed25519PrivateKey:
-        """The `cryptography` key object, which signs the node's TLS certificate."""
-        return self._key
+        return self.private_key.sign(message)
 
     def __repr__(self) -> str:
         return f"SecretKey(peer={self.peer.short})"
@@ -265,6 +262,7 @@ def _decode_entry(encoded: bytes) -> PeerEntry:
     )
 
 
+@dataclass(frozen=True, slots=True, repr=False)
 class SignedPeerEntry:
     """A peer entry with a verified signature.
 
@@ -275,14 +273,8 @@ class SignedPeerEntry:
         raw: The encoded entry and its signature, as sent to peers.
     """
 
-    __slots__ = ("entry", "raw")
-
-    def __init__(self, entry: PeerEntry, raw: bytes) -> None:
-        self.entry: Final = entry
-        self.raw: Final = raw
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.entry, self.raw)
+    entry: PeerEntry = field(compare=False)
+    raw: bytes
 
     @classmethod
     def decode(cls, raw: bytes) -> SignedPeerEntry:
@@ -309,12 +301,6 @@ class SignedPeerEntry:
             CodecError: `raw` is malformed or exceeds a limit.
         """
         return _decode_signed(raw)[1]
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, SignedPeerEntry) and self.raw == other.raw
-
-    def __hash__(self) -> int:
-        return hash(self.raw)
 
     def __repr__(self) -> str:
         return f"SignedPeerEntry({self.entry.peer.short}, version={tuple(self.entry.version)})"

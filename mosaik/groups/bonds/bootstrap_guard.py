@@ -244,11 +244,9 @@ class BootstrapGuard:
         if bootstraps and (claimants := self._mesh.claimants()):
             self._warn_once(
                 "ignored",
-                (
-                    f"bootstrapping after no handshake with {_format_peers(claimants)}, which "
-                    "may run this group. If so, there are now two clusters; check that the "
-                    "announced addresses are reachable"
-                ),
+                f"bootstrapping after no handshake with {_format_peers(claimants)}, which "
+                "may run this group. If so, there are now two clusters; check that the "
+                "announced addresses are reachable",
             )
 
     def _compare_settings(self, settings: GroupSettings) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, ClassVar
 
 import msgspec
 
@@ -199,26 +199,10 @@ class Revoke(_Operation, frozen=True, tag=16):
 
 
 #: The operations of the role "operator". All others need the newest group key itself.
-FOR_CREDENTIALS: Final = (
-    GetStatus,
-    RemoveMember,
-    TransferLeader,
-    TakeSnapshot,
-    Upgrade,
-    Reconfigure,
-    TakeBackup,
+ForCredentials = (
+    GetStatus | RemoveMember | TransferLeader | TakeSnapshot | Upgrade | Reconfigure | TakeBackup
 )
-Operation = (
-    Revoke
-    | GetStatus
-    | RemoveMember
-    | TransferLeader
-    | TakeSnapshot
-    | Upgrade
-    | Reconfigure
-    | TakeBackup
-    | FinishKeyRotation
-)
+Operation = ForCredentials | Revoke | FinishKeyRotation
 
 
 async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -> object:

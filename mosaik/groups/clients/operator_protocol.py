@@ -39,7 +39,7 @@ from mosaik.errors import (
     QueryOffline,
 )
 from mosaik.groups.clients.admission import Pass, report_denial
-from mosaik.groups.clients.operations import FOR_CREDENTIALS, GetStatus, Operation, Revoke, perform
+from mosaik.groups.clients.operations import ForCredentials, GetStatus, Operation, Revoke, perform
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Member, Refusal
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -175,7 +175,7 @@ async def _close_when_invalid(link: Link, proved: Pass, groups: Collection[Runni
 async def _authorize(proved: Pass, running: RunningGroup, operation: Operation) -> None:
     """Raise an error unless an operator may make this request now."""
     has_newest_key = proved.caller is None and proved.key == running.config.keys.accepted[0]
-    if not (has_newest_key or isinstance(operation, FOR_CREDENTIALS)):
+    if not (has_newest_key or isinstance(operation, ForCredentials)):
         held = f"the credential {proved.caller.name!r}" if proved.caller else "its predecessor"
         denial = PermissionDenied(f"not permitted: this needs the group key, not {held}")
         report_denial(running, denial.reason, denial)

@@ -18,9 +18,9 @@ import msgspec
 
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.log.open import OpenedLog
+from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
 from mosaik.groups.runtime.snapshots.inventory import index_of
-from mosaik.primitives.hard_state import LogId, SnapshotRef
+from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backup import (
     SNAPSHOT_ERRORS,
     BackupHeader,
@@ -90,9 +90,8 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
                     yield piece
         except SNAPSHOT_ERRORS as error:
             if snapshot is not None:
-                manager.report_invalid(
-                    snapshot, error
-                )  # The node takes another for the next attempt.
+                # The node takes another for the next attempt.
+                manager.report_invalid(snapshot, error)
             raise
         except CorruptEntry as error:
             if error.index and error.index <= await opened.call(
@@ -109,9 +108,7 @@ def _read_header(opened: OpenedLog, committed: int, snapshot: SnapshotRef | None
     if snapshot is not None and snapshot.last_included.index < header.last_pruned.index:
         raise _pruned_meanwhile()
     if committed < header.last_id.index:
-        entry = log.get(committed)
-        end = LogId(entry.term, entry.index, entry.checksum) if entry else header.last_pruned
-        header = truncate_header(header, end)
+        header = truncate_header(header, log_id_at(log, committed) or header.last_pruned)
     if snapshot is None:
         return header
     # A downloaded snapshot is pending until the core has checked that it is of this cluster.

@@ -74,6 +74,7 @@ from mosaik.groups.runtime.rotation import RetiredKeys
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import (
+    ResumePoint,
     find_resume_point,
     may_be_durable,
     read_last_applied,
@@ -375,15 +376,17 @@ class RunningGroup:
 
     async def _resume_machine(self, opened: OpenedLog) -> None:
         """Resume a machine with durable state. Otherwise it stays suspended until it is restored."""
-        if self._unverified is None:
+        if (last := self._unverified) is None:
             return
         archive = self._open_archive(opened)
-        point = await find_resume_point(
-            str(self.config), self.machine, self._unverified, opened, archive, self._stop.is_set
-        )
+        found = await find_resume_point(self.machine, last, opened, archive, self._stop.is_set)
         self._unverified = None
-        if point is not None:
-            self.snapshots.resume_machine(point, opened.recovered.snapshot)
+        if isinstance(found, ResumePoint):
+            log.info("%s: the state machine resumes after index %d", self.config, last.index)
+            self.snapshots.resume_machine(found, opened.recovered.snapshot)
+        elif not self._stop.is_set():
+            message = "%s: rebuilding the state machine, which has applied index %d, because %s"
+            log.warning(message, self.config, last.index, found)
 
     def _open_archive(self, opened: OpenedLog) -> SnapshotArchive | None:
         if self._archive is None:
@@ -394,7 +397,7 @@ class RunningGroup:
                 volatile=opened.volatile,
                 owner=opened.store if isinstance(chosen, str) else chosen,
                 data_dir=self.node.data_dir,
-                is_remote=opened.is_remote and self.machine.supports_snapshots,
+                is_remote=opened.store.is_remote and self.machine.supports_snapshots,
             )
             if store is not None:
                 group, peer = self.config.group_id, self.node.peer
@@ -419,7 +422,7 @@ class RunningGroup:
         return self.opened.store if self.opened is not None else None
 
     async def _wait_for_interrupt(self, opened: OpenedLog) -> StorageError | None:
-        if not opened.is_remote:
+        if not opened.store.is_remote:
             return await self._interrupt
         watcher = self._loop.create_task(self._watch_ownership(opened))
         try:
@@ -435,9 +438,8 @@ class RunningGroup:
         another process has taken over the store. One group checks for all that share the store.
         """
         duty = opened.check_duty()
-        pause = (
-            0.0 if duty.locked() else _OWNERSHIP_CHECK_INTERVAL
-        )  # Its holder may stop on an error.
+        # If another group holds the lock, it may release it because of an error.
+        pause = 0.0 if duty.locked() else _OWNERSHIP_CHECK_INTERVAL
         try:
             async with duty:
                 while True:
@@ -648,8 +650,7 @@ class RunningGroup:
         finally:
             for task in waiting:
                 task.cancel()
-            await asyncio.wait(waiting)
-            _discard_result(change)
+            await asyncio.gather(*waiting, return_exceptions=True)
 
     async def _until_alone(self) -> None:
         while not self.bonds.is_empty:
@@ -709,9 +710,3 @@ def _require_not_durable_member(core: Consensus) -> None:
             "restore the store's durability settings, or run `mosaik log reset` to "
             "rejoin as a new member"
         )
-
-
-def _discard_result(future: asyncio.Future[Any]) -> None:
-    """Retrieve a finished future's exception, so that asyncio does not log it."""
-    if not future.cancelled():
-        future.exception()

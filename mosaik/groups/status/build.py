@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from mosaik._version import __version__
 from mosaik.consensus import View
 from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
-from mosaik.groups.config import SETTINGS, ConsensusConfig
+from mosaik.groups.config import SETTINGS
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
@@ -65,7 +65,7 @@ def build_report(running: RunningGroup) -> GroupReport:
         machine=type(machine).__name__,
         time=time.time(),
         components=running.config.components,
-        settings=_settings_report(running.settings),
+        settings={name: getattr(running.settings, name) for name in SETTINGS},
         cluster_id=view.cluster_id.hex(),
         bootstrapped=view.bootstrapped,
         online=running.state.online.value,
@@ -187,11 +187,8 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
     reports: list[MemberReport] = []
     for member in view.configuration.members:
         peer = member.replica.peer
-        is_self, bond, reply = (
-            peer == running.node.peer,
-            running.bonds.get(peer),
-            statuses.recent(peer),
-        )
+        is_self = peer == running.node.peer
+        bond, reply = running.bonds.get(peer), statuses.recent(peer)
         match_index, entry = matches.get(peer), _entry(running, peer)
         reports.append(
             MemberReport(
@@ -223,10 +220,6 @@ def _entry(running: RunningGroup, peer: bytes) -> PeerEntry | None:
         return node.entry().entry
     known = node.entry_of(PeerId.from_bytes(peer))
     return running.mesh.statuses.entry(peer) or (known.entry if known is not None else None)
-
-
-def _settings_report(consensus: ConsensusConfig) -> dict[str, int | float]:
-    return {name: getattr(consensus, name) for name in SETTINGS}
 
 
 def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:

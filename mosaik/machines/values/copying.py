@@ -75,12 +75,8 @@ def _start(value: Any, copies: dict[int, Any]) -> tuple[Shape, Names, Any, Seque
     shape = _ORDINARY.get(cls, shape)
     if not ATOMS.issuperset(map(type, parts)):
         is_created = shape.is_mutable or shape.is_object
-        return (
-            shape,
-            names,
-            copies.setdefault(id(value), shape.new()) if is_created else None,
-            parts,
-        )
+        empty = copies.setdefault(id(value), shape.new()) if is_created else None
+        return shape, names, empty, parts
     if shape.is_mutable or cls in _ORDINARY:
         copies[id(value)] = shape.build(shape.new() if shape.is_mutable else None, names, parts)
     else:

@@ -29,7 +29,7 @@ from mosaik.machines import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.hard_state import WriteBatch
+from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import configuration_codec
 from mosaik.storage import (
     Capability,
@@ -41,6 +41,7 @@ from mosaik.storage import (
 )
 from mosaik.storage.data_dir.store_check import StoreCheck, open_unrecorded
 from mosaik.storage.store.catalog import rolled_back_error
+from mosaik.storage.store.state import log_id_of
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import is_memory_url
 
@@ -111,12 +112,12 @@ def recover(log: GroupLog[Any], peer: bytes) -> RecoveredState:
     )
 
 
-def _checksum_at(log: GroupLog[Any], index: int) -> int:
-    """Return the chained checksum of an entry or of the last pruned one, or 0 if it is unknown."""
+def log_id_at(log: GroupLog[Any], index: int) -> LogId | None:
+    """Return the id of an entry or of the last pruned one, or None if the log does not have it."""
     if index == log.last_pruned.index:
-        return log.last_pruned.checksum
-    entry = log.get(index) if index else None
-    return entry.checksum if entry else 0
+        return log.last_pruned
+    entry = log.get(index)
+    return log_id_of(entry) if entry is not None else None
 
 
 def _newest(log: GroupLog[Any]) -> Sequence[Entry[Any]]:
@@ -146,7 +147,9 @@ class OpenedLog:
         self._term_recorded = store_check is None
         self._recording: asyncio.Task[None] | None = None
         self._writer = writer
-        self._log = log
+        self.storage = log
+        """The underlying log. Use it only inside `call`."""
+        self.read_for_repair = partial(_read_for_repair, writer, identity)
         self._is_deleted = False
         self.identity = identity
         self.recovered = recovered
@@ -160,11 +163,6 @@ class OpenedLog:
         """The open store that holds the log. Other groups may share it."""
         return self._writer.store.shared
 
-    @property
-    def is_remote(self) -> bool:
-        """True if the store is on a server and can be lost without notice; see `check`."""
-        return self.store.is_remote
-
     def check_duty(self) -> asyncio.Lock:
         """Return the lock of the one group that calls `check` for all groups of the store."""
         return _lock_of(self._writer, "checks")
@@ -174,7 +172,7 @@ class OpenedLog:
         await self._writer.call(self.store.check)
 
     def write(self, batch: WriteBatch[Any], done: Callable[[StorageError | None], None]) -> None:
-        self._writer.write(self._log, batch, done)
+        self._writer.write(self.storage, batch, done)
         if not self._term_recorded and (hard := batch.hard_state) is not None:
             # Record the first new term. From then on, any earlier copy of the store is detectably stale.
             self._term_recorded = hard.term != self.recovered.hard_state.term
@@ -185,11 +183,7 @@ class OpenedLog:
         assert self._store_check is not None
         async with _turn_on(self._writer):
             with suppress(StorageError):  # The entry is only a lower bound.
-                await self._writer.call(partial(self._store_check.refresh, self._log))
-
-    def _record_progress(self) -> None:
-        if self._store_check is not None:
-            self._writer.run(partial(self._store_check.refresh, self._log), lambda _: None)
+                await self._writer.call(partial(self._store_check.refresh, self.storage))
 
     def read(
         self,
@@ -203,16 +197,7 @@ class OpenedLog:
         def on_result(outcome: Sequence[Entry[Any]] | Exception) -> None:
             done(_as_storage_error(outcome) if isinstance(outcome, Exception) else outcome)
 
-        self._writer.run(lambda: self._log.get_range(first, last, limit=limit), on_result)
-
-    def read_for_repair(self, first: int, limit: int, on_entries: EntriesCallback) -> None:
-        """Read entries for a peer's repair, including readable ones beyond a corrupt entry."""
-        _read_for_repair(self._writer, self.identity, first, limit, on_entries)
-
-    @property
-    def storage(self) -> GroupLog[Any]:
-        """The underlying log. Use it only inside `call`."""
-        return self._log
+        self._writer.run(lambda: self.storage.get_range(first, last, limit=limit), on_result)
 
     def describe(self) -> Description:
         return self._writer.store.describe()
@@ -223,12 +208,13 @@ class OpenedLog:
 
     async def checksum_at(self, index: int) -> int:
         """Return the chained checksum of the entry at ``index``, or 0 if the log does not have it."""
-        return await self._writer.call(partial(_checksum_at, self._log, index))
+        found = await self._writer.call(partial(log_id_at, self.storage, index))
+        return found.checksum if found is not None else 0
 
     async def delete(self) -> None:
         if self._store_check is not None:
             await self._writer.call(self._store_check.release)
-        await self._writer.call(self._log.delete)
+        await self._writer.call(self.storage.delete)
         self._is_deleted = True
 
     async def close(self) -> None:
@@ -236,13 +222,14 @@ class OpenedLog:
         if self._recording is not None:
             self._recording.cancel()
         with suppress(StorageClosed):
-            self._record_progress()
+            if self._store_check is not None:
+                self._writer.run(partial(self._store_check.refresh, self.storage), lambda _: None)
             self._writer.run(self._release, lambda _: None)
         await self._writer.close()
 
     def _release(self) -> None:
-        self._log.slot.released = True
-        if not self._is_deleted and self._log.hard_state.first_command:
+        self.storage.slot.released = True
+        if not self._is_deleted and self.storage.hard_state.first_command:
             self.logs_with_commands[self.identity.group] = self.identity
         else:
             self.logs_with_commands.pop(self.identity.group, None)
@@ -271,6 +258,7 @@ class CorruptLog:
         self._writer = writer
         self._store = writer.store.shared
         self._identity = identity
+        self.read_for_repair = partial(_read_for_repair, writer, identity)
 
     async def first_corrupt(self, index: int) -> int:
         return await self._writer.call(partial(self._store.first_corrupt, self._identity, index))
@@ -291,10 +279,6 @@ class CorruptLog:
         """Write fetched entries back, and return True if that repaired the log."""
         return await self._writer.call(partial(self._store.repair, self._identity, entries))
 
-    def read_for_repair(self, first: int, limit: int, on_entries: EntriesCallback) -> None:
-        """Read entries for a peer's repair. If the read fails, the callback is not called."""
-        _read_for_repair(self._writer, self._identity, first, limit, on_entries)
-
     async def close(self) -> None:
         await self._writer.close()
 
@@ -302,6 +286,8 @@ class CorruptLog:
 def _read_for_repair(
     writer: Writer, identity: LogIdentity, first: int, limit: int, on_entries: EntriesCallback
 ) -> None:
+    """Read entries for a peer, also beyond a corrupt one. If that fails, the callback is not called."""
+
     def on_result(outcome: Sequence[Entry[Any]] | Exception) -> None:
         if not isinstance(outcome, Exception):
             on_entries(outcome)

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import logging
 import os
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from mosaik.errors import (
-    ConfigError,
-)
+from mosaik.errors import ConfigError
 from mosaik.groups._host import HostNode
-from mosaik.storage import (
-    Storage,
-    Store,
-)
+from mosaik.storage import Storage, Store
 from mosaik.storage.backends.user.builtin import is_native
 from mosaik.storage.backends.user.plugin import instance_url
 from mosaik.storage.protocol import require_storage
@@ -25,17 +21,12 @@ _logger = logging.getLogger("mosaik.groups")
 MEMORY: Final = "memory://"
 
 
+@dataclass(frozen=True, eq=False, repr=False)
 class StorageChoice:
     """The application's choice of where to store a group's log. None stands for the configured store."""
 
-    def __init__(
-        self,
-        storage: str | Storage[Any] | Store | None = None,
-        *,
-        allow_volatile: bool = False,
-    ) -> None:
-        self.storage = storage
-        self.allow_volatile = allow_volatile
+    storage: str | Storage[Any] | Store | None = None
+    allow_volatile: bool = False
 
     @classmethod
     def checked(
@@ -73,7 +64,7 @@ class StorageChoice:
             require_durable_identity(node, storage)
         elif isinstance(storage, Storage) and storage.durable:
             require_durable_identity(node, instance_url(storage))
-        return StorageChoice(storage, allow_volatile=self.allow_volatile)
+        return replace(self, storage=storage)
 
     @property
     def ends_with_group(self) -> bool:

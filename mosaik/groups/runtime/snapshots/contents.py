@@ -22,13 +22,12 @@ from typing import Any, Final, NamedTuple
 
 from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
+from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
-from mosaik.machines.state_machine import Hasher, StateMachine
+from mosaik.machines.state_machine import Hasher
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
-
-AnyMachine = StateMachine[Any, Any, Any]
 
 _VERSION: Final = 3
 #: The bytes of chunks, or the number of them, that pass between a thread and the loop at once.

@@ -145,11 +145,9 @@ class StateDigests:
             "%s: the states of %s (this node) and %s differ at index %d. %s is not deterministic, or "
             "its state was changed outside apply(). Fix that, then run `mosaik log reset` on the "
             "member whose state is wrong",
-            *(
-                self._port.name,
-                self._port.peer.short,
-                peer.short,
-                index,
-                type(self._machine).__name__,
-            ),
+            self._port.name,
+            self._port.peer.short,
+            peer.short,
+            index,
+            type(self._machine).__name__,
         )

@@ -24,7 +24,6 @@ All this happens before the core is attached, so the log and the snapshots do no
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
@@ -33,8 +32,8 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
-from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.groups.runtime.machine.apply import READ_BYTES
+from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
+from mosaik.groups.runtime.machine.apply import READ_BYTES, AnyMachine
 from mosaik.groups.runtime.machine.session_table import (
     SessionState,
     SessionTable,
@@ -42,16 +41,11 @@ from mosaik.groups.runtime.machine.session_table import (
 )
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
-from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionOp, unwrap
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
-
-log = logging.getLogger("mosaik.groups")
-
-AnyMachine = StateMachine[Any, Any, Any]
 
 
 class ResumePoint(NamedTuple):
@@ -87,32 +81,13 @@ def read_last_applied(machine: AnyMachine) -> LogId | None:
 
 
 async def find_resume_point(
-    name: str,
-    machine: AnyMachine,
-    last: LogId,
-    opened: OpenedLog,
-    archive: SnapshotArchive | None,
-    is_stopping: Callable[[], bool],
-) -> ResumePoint | None:
-    """Return where a machine resumes after ``last``, or None if it must be rebuilt or the group stops."""
-    found = await _find(machine, last, opened, archive, is_stopping)
-    if isinstance(found, ResumePoint):
-        log.info("%s: the state machine resumes after index %d", name, last.index)
-        return found
-    if not is_stopping():
-        message = "%s: rebuilding the state machine, which has applied index %d, because %s"
-        log.warning(message, name, last.index, found)
-    return None
-
-
-async def _find(
     machine: AnyMachine,
     last: LogId,
     opened: OpenedLog,
     archive: SnapshotArchive | None,
     is_stopping: Callable[[], bool],
 ) -> ResumePoint | str:
-    """Return the point at which the machine resumes, or the reason why it cannot."""
+    """Return the point at which a machine resumes after ``last``, or the reason why it cannot."""
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
     if recovered.last_id.index < last.index <= recovered.suspect:
         return "that entry of the log is corrupt"
@@ -146,7 +121,7 @@ async def _require_in_log(machine: AnyMachine, last: LogId, opened: OpenedLog) -
     end = opened.recovered.last_id.index
     if last.index > end:
         problem = f"the log ends at index {end}"
-    elif await opened.call(lambda: _log_id_at(opened.storage, last.index)) != last:
+    elif await opened.call(lambda: log_id_at(opened.storage, last.index)) != last:
         problem = "the log has a different entry there"
     else:
         return
@@ -175,13 +150,6 @@ async def _has_command(opened: OpenedLog, first: int, last: int) -> bool:
                     return True
         first = entries[-1].index + 1
     return False
-
-
-def _log_id_at(group_log: GroupLog[Any], index: int) -> LogId | None:
-    if index == group_log.last_pruned.index:
-        return group_log.last_pruned
-    entry = group_log.get(index)
-    return LogId(entry.term, entry.index, entry.checksum) if entry is not None else None
 
 
 class _Scan:

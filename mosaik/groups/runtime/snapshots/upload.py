@@ -18,8 +18,8 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, aclosing
-from typing import Final, Protocol
+from contextlib import ExitStack, aclosing
+from typing import Final
 
 from mosaik.errors import InvalidSnapshot, ProtocolViolation, SnapshotUnavailable, StorageError
 from mosaik.groups.bonds.bond import Bond
@@ -33,9 +33,9 @@ from mosaik.groups.bonds.wire import (
     SnapshotRequest,
 )
 from mosaik.groups.runtime.activity import Counters
+from mosaik.groups.runtime.snapshots.inventory import Inventory
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
-from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 
@@ -51,23 +51,11 @@ _BURST: Final = 0.005
 _VERIFY_INTERVAL: Final = 10.0
 
 
-class LocalSnapshots(Protocol):
-    """The snapshots that this node can send; see `Inventory`."""
-
-    @property
-    def archive(self) -> SnapshotArchive: ...
-
-    @property
-    def valid(self) -> list[SnapshotRef]: ...
-
-    def pin(self, snapshot: SnapshotRef) -> AbstractContextManager[None]: ...
-
-
 class Upload:
     """A peer's request for the bytes from ``offset`` to ``until``; disputed if it reported them invalid."""
 
     def __init__(
-        self, bond: Bond, request: SnapshotRequest, snapshot: SnapshotRef, local: LocalSnapshots
+        self, bond: Bond, request: SnapshotRequest, snapshot: SnapshotRef, local: Inventory
     ) -> None:
         self.bond: Final = bond
         self.peer: Final = bond.remote
@@ -119,9 +107,7 @@ class Uploader:
         #: The file that last passed a verification, and when.
         self._verified: tuple[SnapshotRef | None, float] = (None, -math.inf)
 
-    def on_request(
-        self, bond: Bond, request: SnapshotRequest, local: LocalSnapshots | None
-    ) -> None:
+    def on_request(self, bond: Bond, request: SnapshotRequest, local: Inventory | None) -> None:
         """Start an upload or refuse it. ``local`` is None while the log is closed."""
         peer = bond.remote
         _require_window(bond, request.offset, request.until)
@@ -134,10 +120,8 @@ class Uploader:
             return
         if request.until > snapshot.size:
             raise ProtocolViolation(f"{peer.short} requested bytes beyond the end of a snapshot")
-        previous, self.uploads[peer] = (
-            self.uploads.get(peer),
-            Upload(bond, request, snapshot, local),
-        )
+        previous = self.uploads.get(peer)
+        self.uploads[peer] = Upload(bond, request, snapshot, local)
         if previous is not None:
             previous.end()
         if peer not in self._workers:

@@ -26,6 +26,7 @@ from mosaik.groups.bonds.wire import (
 )
 from mosaik.groups.runtime.snapshots import download, upload
 from mosaik.groups.runtime.snapshots.download import Download, Window
+from mosaik.groups.runtime.snapshots.inventory import Inventory
 from mosaik.groups.runtime.snapshots.upload import MAX_UPLOADS, Uploader
 from mosaik.groups.status import Counters
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
@@ -68,7 +69,7 @@ class Sender:
 
     def request(self, peer: Peer, offset: int, end: int, token: int = 1) -> None:
         request = SnapshotRequest(token, self.snapshot.digest, offset, end)
-        self.uploader.on_request(peer.bond, request, self)
+        self.uploader.on_request(peer.bond, request, cast("Inventory", self))
 
 
 @pytest_asyncio.fixture

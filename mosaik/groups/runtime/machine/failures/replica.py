@@ -252,9 +252,8 @@ class Failures:
                     del self._inquiries[bond]
                     bond.send(Passed(raised, max(view.commit_index, self.lookahead.end)))
             elif bond is self._bond and not has_tried and index not in self.lookahead.voids:
-                if (
-                    now := self._loop.time()
-                ) >= deadline:  # The group must not wait for a slow member.
+                now = self._loop.time()
+                if now >= deadline:  # The group must not wait for a slow member.
                     self._inquiries[bond] = raised, now + self._port.settings.heartbeat_interval
                     self.release()
                 self._port.turns.request_by(self._inquiries[bond][1])
