@@ -4,24 +4,6 @@ Arguments override environment variables, which override the file, which overrid
 variable for a setting is `MOSAIK_<SECTION>__<NAME>`, and lists in variables are comma-separated.
 docs/reference/configuration.md describes each setting.
 
-```toml
-[network]
-name = "my-app"
-data_dir = "node-1"  # relative to this file
-listen = "127.0.0.1:4433"
-bootstrap = ["10.0.0.1:4433"]
-
-[storage]
-url = "lmdb"
-
-[group]
-key_file = "group.key"
-machine = "mosaik.machines:Counter"
-
-[consensus]
-heartbeat_interval = 0.5
-```
-
 An unknown setting is an error. The message names its source and the most similar known setting.
 """
 
@@ -255,9 +237,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             environ: The environment variables. Defaults to `os.environ`.
             arguments: Overrides, keyed by `section.name`. None values are ignored.
 
-        Returns:
-            The merged settings.
-
         Raises:
             ConfigError: The file cannot be read, or a setting is unknown or has the wrong type.
         """
@@ -325,11 +304,7 @@ class _Setting(NamedTuple):
     text: bool = False
 
     def validated(self) -> Any:
-        """Return the value converted to the setting's type.
-
-        Raises:
-            ConfigError: The setting is unknown or the value is invalid.
-        """
+        """Return the value converted to the setting's type, or raise `ConfigError`."""
         table = self.section.partition(".")[0]
         if table == "groups" and not _GROUP_SECTION.fullmatch(self.section):
             raise ConfigError(

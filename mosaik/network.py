@@ -53,13 +53,7 @@ R = TypeVar("R")
 
 
 class LocalNode(NamedTuple):
-    """This node as its peers see it.
-
-    Attributes:
-        network_id: The id of the network.
-        peer: The node's id.
-        addresses: The addresses at which the node accepts connections.
-    """
+    """This node as its peers see it: its network's id, its own, and where it accepts connections."""
 
     network_id: Digest
     peer: PeerId
@@ -70,7 +64,8 @@ class Network:
     """One node of a named network. Use it as an asynchronous context manager.
 
     An omitted argument is taken from the environment (such as `MOSAIK_NETWORK__LISTEN`), then from
-    the file that `MOSAIK_CONFIG` names, then from the default.
+    the file that `MOSAIK_CONFIG` names, then from the default. The methods that return a service of
+    the node, such as `groups`, raise `NetworkError` unless it is running.
 
     Args:
         name: The name or id of the network. Connections from other networks are refused.
@@ -250,19 +245,11 @@ class Network:
         return self._monitoring_app
 
     def discovery(self) -> Discovery:
-        """Return the discovery service, which tracks the other nodes of the network.
-
-        Raises:
-            NetworkError: The node is not running.
-        """
+        """Return the discovery service, which tracks the other nodes of the network."""
         return self._started().discovery
 
     def groups(self) -> Groups:
-        """Return the node's group manager. Call `with_key` on it to start joining a group.
-
-        Raises:
-            NetworkError: The node is not running.
-        """
+        """Return the node's group manager. Call `with_key` on it to start joining a group."""
         running = self._started()
         if running.groups is None:
             from mosaik.groups import Groups
@@ -274,11 +261,7 @@ class Network:
         return running.groups
 
     def streams(self) -> Streams:
-        """Return the node's streams. Call `produce` or `consume` on the result.
-
-        Raises:
-            NetworkError: The node is not running.
-        """
+        """Return the node's streams. Call `produce` or `consume` on the result."""
         running = self._started()
         if running.streams is None:
             from mosaik.streams import Streams, wire
@@ -320,11 +303,7 @@ class Network:
         return handle
 
     def monitor(self) -> Monitor:
-        """Return the source of this node's status and metrics, which any thread may then use.
-
-        Raises:
-            NetworkError: The node is not running.
-        """
+        """Return the source of this node's status and metrics, which any thread may then use."""
         running = self._started()
         if running.monitor is None:
             from mosaik.monitoring import Monitor
@@ -338,10 +317,8 @@ class Network:
     def renew_tickets(self, reread: Callable[[], Config] | None = None) -> None:
         """Reload the node's ticket and the issuers' keys from the configured files.
 
-        A file that is unreadable or invalid is logged, and the previous value stays in use.
-
-        Args:
-            reread: Loads the settings again, in case they now name other files.
+        A file that is unreadable or invalid is logged, and the previous value stays in use. `reread`
+        loads the settings again, in case they now name other files.
         """
         running = self._started()
         if running.tickets is not None:
@@ -349,12 +326,10 @@ class Network:
             running.tickets.reload(running.discovery, group)
 
     def register(self, protocol: str, handler: Handler) -> None:
-        """Register the handler for incoming connections of a protocol.
+        """Register the handler for incoming connections of the protocol that a dialing peer names.
 
-        Args:
-            protocol: The protocol name that the dialing peer requests.
-            handler: Called with each new link. Before it returns, it must set the link's callbacks
-                or start a task that sets them.
+        It is called with each new link. Before it returns, it must set the link's callbacks or start a
+        task that sets them.
 
         Raises:
             ConfigError: The protocol already has a handler.

@@ -72,7 +72,6 @@ def track_files(matches: Callable[[Path], bool]) -> Callable[[], object]:
 
 
 def track_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """Register the event loop that a node runs on."""
     with tracking:
         _loops.add(loop)
 

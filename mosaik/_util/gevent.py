@@ -17,7 +17,6 @@ from typing import Any
 
 
 def has_gevent() -> bool:
-    """Return True if gevent has patched the standard library."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_anything_patched())
 

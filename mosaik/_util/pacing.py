@@ -29,7 +29,6 @@ class Backoff:
         self._longest = longest
 
     def next(self) -> float:
-        """Return the pause after another failure."""
         pause, self._pause = self._pause, min(2 * self._pause, self._longest)
         return pause
 
@@ -162,7 +161,6 @@ class TurnQueue:
             self._admit()
 
     def has_turn(self, wake: Callable[[], None]) -> bool:
-        """Return True if a caller's turn has begun and not ended."""
         return wake in self._running
 
     def _admit(self) -> None:

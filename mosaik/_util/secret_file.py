@@ -118,13 +118,7 @@ def read_secret_file(
 
 
 def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0o600) -> None:
-    """Create a file durably, by default accessible to its owner only. This call blocks.
-
-    If the write fails, the file is removed.
-
-    Raises:
-        ConfigError: The file exists or cannot be created.
-    """
+    """Create a file durably, or raise `ConfigError` and leave no new file behind. This call blocks."""
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
         try:

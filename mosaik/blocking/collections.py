@@ -134,11 +134,7 @@ class Collection(Closing[A_co]):
         return Group(unwrap(self).group)
 
     def when(self, *, timeout: float | None = None) -> CollectionWhen:
-        """Return the conditions that can be waited for, as in ``users.when().online()``.
-
-        Args:
-            timeout: Seconds after which each wait raises `TimeoutError`. None waits without limit.
-        """
+        """Return the conditions. Each wait raises `TimeoutError` after ``timeout`` seconds, unless None."""
         return CollectionWhen(read(self, aio.Collection[Any].when), timeout=timeout)
 
     def __len__(self) -> int:
@@ -357,11 +353,7 @@ class CellReader(Collection[aio.CellReader[T]], Generic[T]):
     get = reads(aio.CellReader[T].get)
 
     def wait(self, timeout: float | None = None) -> T:
-        """Wait until this replica has a value, and return it.
-
-        Args:
-            timeout: Seconds after which to raise `TimeoutError`. None waits without limit.
-        """
+        """Wait until this replica has a value, and return it. Raise `TimeoutError` after ``timeout`` s."""
         return call(self, lambda each: each.wait(), timeout=timeout)
 
 

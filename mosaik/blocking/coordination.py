@@ -158,14 +158,7 @@ class Lease(Handle[aio.Lease]):
         unwrap(self).check()
 
     def lost(self, timeout: float | None = None) -> bool:
-        """Wait until the lease is lost or released, like `threading.Event.wait`.
-
-        Args:
-            timeout: Seconds to wait. None waits without limit.
-
-        Returns:
-            True if the lease is no longer held.
-        """
+        """Wait at most ``timeout`` seconds until the lease is lost or released. Return True if it is."""
         if self.is_held:
             with suppress(TimeoutError):
                 call(self, lambda lease: lease.lost(), timeout=timeout)
@@ -226,11 +219,7 @@ def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]]) -> L:
 
 
 class KV(Handle[aio.KV]):
-    """The keys and values of a `KeyValue` group; see `mosaik.coordination.KV`.
-
-    Args:
-        target: A blocking `Client` or `Group`.
-    """
+    """The keys and values of a blocking `Client` or `Group`; see `mosaik.coordination.KV`."""
 
     def __init__(self, target: Target) -> None:
         def create() -> aio.KV:

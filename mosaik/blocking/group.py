@@ -98,11 +98,7 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
     leave = waits(aio.Group[C, Q, R].leave)
 
     def when(self, *, timeout: float | None = None) -> When:
-        """Return the conditions that can be waited for, as in ``group.when().online()``.
-
-        Args:
-            timeout: Seconds after which each wait raises `TimeoutError`. None waits without limit.
-        """
+        """Return the conditions. Each wait raises `TimeoutError` after ``timeout`` seconds, unless None."""
         return When(read(self, lambda group: group.when()), timeout=timeout)
 
     @overload

@@ -24,10 +24,8 @@ P = ParamSpec("P")
 class Handle(Generic[A_co]):
     """A blocking handle of an asynchronous object.
 
-    Args:
-        recreate: Creates an equivalent object in a forked child. Without it, a child cannot use the
-            handle.
-        timeout: Seconds after which a method raises `TimeoutError`.
+    A forked child can use it only with ``recreate``, which creates an equivalent object there. A method
+    raises `TimeoutError` after ``timeout`` seconds.
     """
 
     def __init__(
@@ -87,11 +85,7 @@ class Closing(Handle[C_co]):
 
 
 def unwrap(handle: Handle[A]) -> A:
-    """Return the asynchronous object of a handle in this process.
-
-    Raises:
-        ConfigError: `handle` is not a blocking handle, or belongs to the parent of this process.
-    """
+    """Return the asynchronous object of a blocking handle of this process, or raise `ConfigError`."""
     if not isinstance(handle, Handle):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
         raise ConfigError(
             f"expected a handle from mosaik.blocking, not {handle!r}; "

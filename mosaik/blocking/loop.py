@@ -49,13 +49,10 @@ _EXIT_WAIT: Final = 15.0
 
 
 class LoopThread:
-    """An event loop in a background thread. `current` returns the one of this process.
-
-    Attributes:
-        at_exit: For each open resource, the function that closes it when the interpreter exits.
-    """
+    """An event loop in a background thread. `current` returns the one of this process."""
 
     def __init__(self) -> None:
+        #: For each open resource, the function that closes it when the interpreter exits.
         self.at_exit: Final[dict[object, Callable[[], Awaitable[object]]]] = {}
         #: For each thread that is forking, the event that ends its pause of the loop.
         self._pauses: Final[dict[int, Latch]] = {}
@@ -74,8 +71,7 @@ class LoopThread:
     ) -> T:
         """Call and await `work` on the loop, and return its result. An interruption cancels it.
 
-        Args:
-            undo: Called with the result if the caller was interrupted too late to cancel `work`.
+        `undo` is called with the result if the caller was interrupted too late to cancel `work`.
 
         Raises:
             ConfigError: The caller runs on this loop, and would wait for itself.

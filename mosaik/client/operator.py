@@ -226,8 +226,7 @@ class Operator:
     async def transfer_leadership(self, member: PeerId | str | None = None) -> PeerId:
         """Make a voter the leader, and return its id. If it already leads, nothing changes.
 
-        Args:
-            member: The new leader. By default, the leader picks the most up-to-date other voter.
+        Without ``member``, the leader picks the most up-to-date other voter.
 
         Raises:
             GroupError: The member is a learner or unreachable, or did not take over.
@@ -255,8 +254,7 @@ class Operator:
     async def reconfigure(self, **changes: float) -> dict[str, int | float]:
         """Change settings on every member, and return all that are in force.
 
-        Args:
-            **changes: The arguments of `Group.reconfigure`, with durations in seconds.
+        It takes the arguments of `Group.reconfigure`, with durations in seconds.
 
         Raises:
             ConfigError: A name is unknown, or the resulting values are invalid.

@@ -102,9 +102,7 @@ class MemberSearch(Generic[C]):
     ) -> C | None:
         """Return the first accepted connection, or None. The other connections are closed.
 
-        Args:
-            among: The addresses to dial instead of the known ones.
-            avoid: The members to skip.
+        ``among`` replaces the known addresses, and the members in ``avoid`` are skipped.
         """
         found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
         dialled: set[str] = set()

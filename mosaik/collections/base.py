@@ -163,10 +163,8 @@ class Collection(Generic[S]):
     async def sync(self) -> int:
         """Wait until this replica has every write that was acknowledged on any node before the call.
 
-        The reads that follow are linearizable (thesis §6.4). Nothing is written to the log.
-
-        Returns:
-            The version of this replica.
+        The reads that follow are linearizable (thesis §6.4). Nothing is written to the log. The result
+        is the version of this replica.
 
         Raises:
             QueryOffline: No leader confirmed the read within ``query_timeout``.
@@ -176,7 +174,6 @@ class Collection(Generic[S]):
         return self.version
 
     async def _write(self, command: Write[R]) -> R:
-        """Apply a command exactly once and return its result."""
         applied = await self.group.execute(command, timeout=self._timeout)
         return cast("R", applied.result)
 

@@ -68,14 +68,9 @@ class Cell(CellReader[T]):
         )
 
     async def compare_exchange(self, expected: T | None, new: T | None) -> bool:
-        """Replace the value only if it is the expected one.
+        """Replace the value only if it is the expected one, and return True if it was.
 
-        Args:
-            expected: The value that the cell must have. None requires it to be empty.
-            new: The value to store. None empties the cell.
-
-        Returns:
-            True if the value matched and was replaced.
+        An ``expected`` of None requires the cell to be empty, and a ``new`` of None empties it.
         """
         encode = self._values.encode_optional
         return await self._write(Exchange(_KEY, encode(expected), encode(new)))

@@ -120,15 +120,9 @@ class Dict(DictReader[K, V]):
         return await self._write(RemoveMany(encoded)) if encoded else 0
 
     async def compare_exchange(self, key: K, expected: V | None, new: V | None) -> bool:
-        """Replace the value of a key only if it is the expected one.
+        """Replace the value of a key only if it is the expected one, and return True if it was.
 
-        Args:
-            key: The key.
-            expected: The value that the key must have. None requires the key to be absent.
-            new: The value to store. None removes the key.
-
-        Returns:
-            True if the value matched and was replaced.
+        An ``expected`` of None requires the key to be absent, and a ``new`` of None removes it.
         """
         encode = self._values.encode_optional
         return await self._write(Exchange(self._keys.encode(key), encode(expected), encode(new)))

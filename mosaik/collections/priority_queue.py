@@ -21,13 +21,7 @@ V2 = TypeVar("V2")
 
 
 class QueueEntry(NamedTuple, Generic[P, K, V]):
-    """An entry of a `PriorityQueue`.
-
-    Attributes:
-        priority: The entry's priority.
-        key: The key that identifies the entry in the queue.
-        value: The entry's value.
-    """
+    """An entry of a `PriorityQueue`. Its ``key`` identifies it in the queue."""
 
     priority: P
     key: K
@@ -184,15 +178,9 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
         return await self._write(queue.SetValue(self._keys.encode(key), self._values.encode(value)))
 
     async def compare_exchange_value(self, key: K, expected: V, new: V | None) -> bool:
-        """Replace the value of a key only if it is the expected one. The priority stays.
+        """Replace the value of a key only if it is present with the expected one. Return True if it was.
 
-        Args:
-            key: The key.
-            expected: The value that the key must have.
-            new: The value to store. None removes the entry.
-
-        Returns:
-            True if the key was present, and its value matched and was replaced.
+        The priority stays. A ``new`` of None removes the entry.
         """
         values = self._values
         return await self._write(
@@ -231,15 +219,9 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
         *,
         inclusive: tuple[bool, bool] = (True, False),
     ) -> int:
-        """Remove the entries whose priorities are in a range.
+        """Remove the entries whose priorities are from ``low`` to ``high``, and return their number.
 
-        Args:
-            low: The lower bound, or None for none.
-            high: The upper bound, or None for none.
-            inclusive: Whether the range includes ``low``, and whether it includes ``high``.
-
-        Returns:
-            The number of entries removed.
+        A bound of None is open. ``inclusive`` says whether the range includes ``low``, and ``high``.
         """
         encode = self._priorities.encode_optional
         return await self._write(queue.RemoveRange(encode(low), encode(high), *inclusive))

@@ -64,11 +64,8 @@ class Election:
 
         An observer that falls behind the history, or reaches a new cluster, skips to the current leader.
 
-        Args:
-            timeout: Seconds without contact with a quorum after which the iteration raises.
-
         Raises:
-            QueryOffline: No quorum could be reached.
+            QueryOffline: No quorum could be reached for ``timeout`` seconds.
         """
         state = await self._lock.state()
         leader, cluster = state.holder, cluster_of(self._target).value

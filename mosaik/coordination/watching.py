@@ -143,6 +143,8 @@ def watch(
 ) -> Watch[Any]:
     """Watch the events that a `Machine` emits. For a `KeyValue` machine, use `KV.watch`.
 
+    See `Watch` for the guarantees and errors of the resulting iterator.
+
     Args:
         target: A `Client` or a `Group`.
         key: The prefix of the events' keys. By default, all events match.
@@ -151,9 +153,6 @@ def watch(
         exact: Match only ``key`` itself.
         since: Start after this revision. By default, start when the iteration does.
         timeout: Seconds without contact with a quorum after which the iteration raises.
-
-    Returns:
-        The iterator. See `Watch` for its guarantees and errors.
     """
     codec: Codec[Any] = Codec(type)
 

@@ -47,22 +47,14 @@ def generations(records: Sequence[DemoRecord]) -> Iterator[list[DemoRecord]]:
 
 
 class CommandLedger:
-    """The outcome of every command.
-
-    Attributes:
-        sent: The value of every record that was sent, by key.
-        acknowledged: The log index of every acknowledged command, by key.
-        unknown: Keys of commands with an unknown outcome. They are never resent.
-        resent: How many times a rejected command was resent.
-        duplicates: Keys whose command found its value already present, so it was applied twice.
-    """
+    """The outcome of every command, by its key."""
 
     def __init__(self) -> None:
-        self.sent: dict[str, str] = {}
-        self.acknowledged: dict[str, int] = {}
-        self.unknown: set[str] = set()
-        self.resent = 0
-        self.duplicates: list[str] = []
+        self.sent: dict[str, str] = {}  # the value
+        self.acknowledged: dict[str, int] = {}  # the log index
+        self.unknown: set[str] = set()  # never resent
+        self.resent = 0  # how many times a rejected command was resent
+        self.duplicates: list[str] = []  # found their value already present, so were applied twice
 
 
 class LoadGenerator:
@@ -89,12 +81,7 @@ class LoadGenerator:
         self._finishing = True
 
     async def run(self) -> None:
-        """Send commands until the last generation is sent and no command is in flight.
-
-        Raises:
-            MosaikError: A command failed for a reason other than a lost leader, such as the group
-                terminating.
-        """
+        """Send until the last generation is done. Raise any error that a lost leader does not explain."""
         senders = [self._keep_sending() for _ in range(self._window)]
         await run_together(senders, until=asyncio.FIRST_EXCEPTION)
 

@@ -110,9 +110,7 @@ class DemoReport(msgspec.Struct, kw_only=True):
 
 
 async def run_demo(options: DemoOptions, directory: Path, say: Callable[[str], None]) -> DemoReport:
-    """Run the demo. The nodes keep their files in ``directory``, which is not cleaned up.
-
-    ``say`` is called with a line for each step.
+    """Run the demo. The nodes keep their files in ``directory``, and ``say`` gets a line for each step.
 
     Raises:
         ConfigError: The backend does not survive a kill, or its URL is invalid.
@@ -272,9 +270,6 @@ def per_node_url(backend: str) -> str:
     """Return a storage URL with a ``{node}`` placeholder, so that each node gets its own store.
 
     A bare backend name is returned unchanged, since it refers to each node's own data directory.
-
-    Raises:
-        ConfigError: The store would not survive a kill.
     """
     if is_memory_url(backend):
         raise ConfigError(

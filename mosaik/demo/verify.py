@@ -21,16 +21,13 @@ _MAX_LISTED: Final = 3
 
 
 class DemoFindings:
-    """The problems detected by the checks.
-
-    Attributes:
-        lost: Keys of acknowledged commands that are missing, changed or duplicated on any node.
-        unknown_applied: Keys of commands with an unknown outcome that were applied. They are no problem.
-    """
+    """The problems detected by the checks."""
 
     def __init__(self) -> None:
+        #: Keys of acknowledged commands that are missing, changed or duplicated on any node.
         self.lost: set[str] = set()
         self.messages: list[str] = []
+        #: Keys of commands with an unknown outcome that were applied. They are no problem.
         self.unknown_applied: set[str] = set()
 
     def add(self, where: str, what: str, keys: Iterable[str], *, lost: bool = False) -> None:
@@ -47,8 +44,7 @@ class DemoFindings:
 async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings, Cursor]:
     """Start the stopped nodes, check their states with linearizable reads, then check the stored logs.
 
-    Returns:
-        The problems, and the position of the last entry in the longest log.
+    Return the problems, and the position of the last entry in the longest log.
     """
     findings = DemoFindings()
     check_results(findings, ledger)

@@ -32,7 +32,6 @@ _MAX_AGE_MS: Final = 30 * 24 * 3600 * 1000
 _SEEN_RESOLUTION_MS: Final = 24 * 3600 * 1000
 #: Minimum seconds between writes of the file.
 _SAVE_INTERVAL: Final = 1.0
-#: Maximum bytes read from the file.
 _MAX_FILE_SIZE: Final = 1 << 20
 
 _Address = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
@@ -85,8 +84,6 @@ class AddressBook:
             if peer not in known and is_recent and (record.verified or not verified_only):
                 yield peer, record.addresses
 
-    # Persistence. Losing the file only delays reconnection, so it is not synced.
-
     async def load(self) -> None:
         """Load the addresses saved by an earlier run. An unreadable file is logged and ignored."""
         if self._path is None:
@@ -110,7 +107,7 @@ class AddressBook:
             await asyncio.sleep(_SAVE_INTERVAL)  # batch changes into one write
 
     async def save(self) -> None:
-        """Write the file if anything has changed since the last write."""
+        """Write the file if anything has changed. Losing it only delays reconnection, so it is not synced."""
         if self._path is None or not self._changed.is_set():
             return
         self._changed.clear()

@@ -1,7 +1,6 @@
 """The table of known peers, and the rules for accepting their entries.
 
-`PeerTable` is the mutable table and `Catalog` is an immutable snapshot of it. The table is copied
-on write, and only if a snapshot was taken.
+The table is copied on write, and only if a snapshot was taken.
 
 An entry is accepted if it belongs to this network, is neither expired nor dated in the future, and
 is newer than both the stored entry and the peer's departure. The check for future dates matters: an
@@ -124,7 +123,6 @@ class PeerTable:
         return self._local
 
     def snapshot(self) -> Catalog:
-        """Return an immutable view of the current entries."""
         if self._snapshot is None:
             self._snapshot = Catalog(self._local, self._entries)
             self._shared = True

@@ -40,8 +40,7 @@ from mosaik.transport.contract import CloseReason, Link, Transport
 
 #: Attempts of `sync_with` when its link keeps being replaced by a simultaneous dial.
 _MAX_SYNC_ATTEMPTS: Final = 3
-#: Seconds between checks of the wall clock, which can be stepped at any time or jump after a
-#: suspend.
+#: Seconds between checks of the wall clock, which can jump at any time, as after a suspend.
 _CLOCK_CHECK_INTERVAL: Final = 5.0
 #: The wall clock counts as stepped if it moves by more than this against the monotonic clock. Peers
 #: tolerate a larger drift.
@@ -84,8 +83,7 @@ class Discovery:
         mdns: Mdns | None = None,
         now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
-        #: Returns the validators of the node's running groups, which determine the tickets still
-        #: needed.
+        #: Returns the validators of the node's running groups, whose tickets must be kept.
         self.validators: Callable[[], Sequence[TicketValidator]] = tuple
         self.badges: Final = badges or Badges(secret.peer)
         self._secret = secret
@@ -126,8 +124,6 @@ class Discovery:
         self._supersede_backoff = 0.0
         self._closed = False
 
-    # Queries and subscriptions.
-
     def me(self) -> PeerEntry:
         """Return this node's entry, as its peers receive it."""
         return self._table.local.entry
@@ -161,16 +157,11 @@ class Discovery:
         return self._subscribers.add(callback)
 
     def watch(self, callback: Callable[[Catalog], None]) -> Callable[[], None]:
-        """Call `callback` with the catalog after it changes, including changes to this node's entry.
+        """Call `callback` with the catalog after it changes. Return a function that unsubscribes.
 
-        Changes are coalesced into at most one call per iteration of the event loop.
-
-        Returns:
-            A function that unsubscribes.
+        Changes to this node's entry count too. There is at most one call per iteration of the event loop.
         """
         return self._watchers.add(callback)
-
-    # Changes to this node's entry.
 
     def add_groups(self, *groups: Digest) -> None:
         """Announce that this node is a member of the groups."""
@@ -196,13 +187,10 @@ class Discovery:
         self._revise_set("tags", self.me().tags.difference(tags))
 
     def add_ticket(self, ticket: Ticket) -> bool:
-        """Add or refresh a ticket in this node's entry, where peers validate it.
+        """Add or refresh a ticket in this node's entry. Return False if the entry already had it.
 
         Expired JSON Web Tokens are dropped. If the entry is full, tickets that no group needs any
         more are dropped too; see `mosaik.tickets.refresh`.
-
-        Returns:
-            False if the entry already contained the ticket.
 
         Raises:
             CodecError: The entry is full and no ticket can be dropped. The entry is unchanged.
@@ -232,10 +220,9 @@ class Discovery:
         return self._set_tickets(ticket for ticket in self.me().tickets if ticket.class_ != class_)
 
     def replace_ticket(self, ticket: Ticket) -> bool:
-        """Atomically replace all tickets of the ticket's class, so that peers never see a gap.
+        """Atomically replace all tickets of the ticket's class.
 
-        Returns:
-            True if the entry changed.
+        Peers never see a gap. The result is True if the entry changed.
 
         Raises:
             CodecError: The ticket does not fit. The entry is unchanged.
@@ -251,11 +238,7 @@ class Discovery:
         return True
 
     def feed(self, signed: SignedPeerEntry) -> bool:
-        """Add an entry that arrived over a bond from a verified group member.
-
-        Returns:
-            True if the catalog changed.
-        """
+        """Add an entry that a verified member sent over a bond. Return True if the catalog changed."""
         is_new = self._gossip.accept_entry(signed).is_accepted
         current = self._table.get(signed.entry.peer)
         if current is not None and not current.entry.groups.isdisjoint(self.me().groups):
@@ -282,8 +265,6 @@ class Discovery:
         self._table.set_local(signed)
         self._gossip.broadcast(signed)
         self._schedule_notify()
-
-    # Links.
 
     def _absent_peers(self, verified_only: bool) -> Iterable[tuple[PeerId, tuple[str, ...]]]:
         catalog, now = self.catalog(), self._now_ms()
@@ -363,11 +344,7 @@ class Discovery:
         avoid: Container[PeerId] = (),
         timeout: float,
     ) -> Link:
-        """Call `Transport.dial`, and log a failure at a bounded rate.
-
-        Raises:
-            DialError: No link was established.
-        """
+        """Call `Transport.dial`, and log its `DialError` at a bounded rate."""
         try:
             link = await self._transport.dial(
                 address, protocol, expect=expect, avoid=avoid, timeout=timeout
@@ -388,8 +365,6 @@ class Discovery:
         """Update this node's entry if its addresses have changed, which any new link can cause."""
         if (addresses := self._transport.addresses) != self.me().addresses:
             self._revise(addresses=addresses)
-
-    # Lifecycle.
 
     async def start(self) -> None:
         """Load the address book, then start dialling neighbours and renewing this node's entry."""

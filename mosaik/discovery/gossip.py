@@ -107,8 +107,6 @@ class Gossip:
         self._next_slice: asyncio.Handle | None = None
         self._outgoing: dict[PeerId, tuple[Update, GossipPeer | None]] = {}
 
-    # Links.
-
     def adopt(self, link: Link) -> GossipPeer | None:
         """Make the link's peer a neighbour. Return None if the link was closed instead."""
         existing = self.neighbours.get(link.remote)
@@ -216,8 +214,6 @@ class Gossip:
             self._drop(neighbour, CloseReason.GRACEFUL_SHUTDOWN, "the node shut down")
         self._work.clear()
 
-    # Sending.
-
     def broadcast(self, signed: SignedPeerEntry, source: GossipPeer | None = None) -> None:
         """Send an entry to every neighbour except its source, in the next loop iteration."""
         self._forward(signed.entry.peer, signed.raw, source)
@@ -237,8 +233,6 @@ class Gossip:
                 if source is not neighbour:
                     neighbour.enqueue(peer, update, urgent=peer in urgent)
             neighbour.flush()
-
-    # Receiving.
 
     def _on_frame(self, neighbour: GossipPeer, frame: bytes) -> None:
         try:

@@ -1,7 +1,4 @@
-"""The ticket settings of a configured node: the issuer's keys and the node's own ticket file.
-
-Both can be reloaded while the node runs.
-"""
+"""The issuer's keys and the ticket file of a configured node. Both can be reloaded while it runs."""
 
 from __future__ import annotations
 

@@ -79,10 +79,8 @@ _ERROR_AGE: Final = 1.0
 class Cache(Generic[T]):
     """Calls a blocking function on demand, one call at a time, and reuses its result.
 
-    Each call gets a thread of its own. The loop's default executor may be the one that the node needs.
-
-    Args:
-        compute: Returns the value, and the seconds for which it may be reused.
+    ``compute`` returns the value, and the seconds for which it may be reused. Each call gets a thread of
+    its own, because the loop's default executor may be the one that the node needs.
     """
 
     def __init__(self, compute: Callable[[], tuple[T, float]]) -> None:

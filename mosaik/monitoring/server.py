@@ -71,11 +71,7 @@ class MonitoringServer:
 
     @classmethod
     async def start(cls, app: ASGIApp, address: HostPort, hosts: Collection[str] = ()) -> Self:
-        """Listen on an address and start the server's thread. See `is_allowed_host` for ``hosts``.
-
-        Raises:
-            NetworkError: The address is in use or does not belong to this machine.
-        """
+        """Listen on an address and start the server's thread. See `is_allowed_host` for ``hosts``."""
         listening = await listening_socket(
             address, "--monitoring, monitoring= or [monitoring] listen"
         )

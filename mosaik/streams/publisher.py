@@ -54,14 +54,7 @@ class _Frame(NamedTuple):
 
 
 class Publisher(Endpoint):
-    """The state behind a `Producer`.
-
-    Attributes:
-        is_ready: True if `append` may be called. `changed` is pulsed when that may have changed.
-        yield_at: The monotonic time after which a sender must let the event loop run.
-        ring: The frames from `oldest` to `head`, by the number of their first item.
-        postponed: The channels that continue in the next turn, in that order.
-    """
+    """The state behind a `Producer`."""
 
     role = "producer"
 
@@ -77,17 +70,18 @@ class Publisher(Endpoint):
         if len(announced) >= MAX_STREAMS:
             raise ConfigError(f"a node can produce at most {MAX_STREAMS} streams; close one first")
         super().__init__(node, settings)
+        #: The frames from `oldest` to `head`, by the number of their first item.
         self.ring: Final[dict[int, _Frame]] = {}
         self.oldest = self.head = self._ring_size = 0
-        self.changed: Final = asyncio.Event()
-        self.is_ready = self.is_online
-        self.yield_at = math.inf
+        self.changed: Final = asyncio.Event()  # pulsed when `is_ready` may have changed
+        self.is_ready = self.is_online  # `append` may be called
+        self.yield_at = math.inf  # the monotonic time after which a sender must let the loop run
         self._first_sent_at = math.inf
         self._incarnation = os.urandom(16)
         self._outlets: list[_Outlet] = []
         self._batch: list[bytes] = []
         self._batch_size = self._sent_in_turn = 0
-        self.postponed: dict[_Outlet, None] = {}
+        self.postponed: dict[_Outlet, None] = {}  # they continue in the next turn, in this order
         self._max_batch = min(wire.BATCH_ITEMS, settings.buffer_items)
         self._max_batch_size = min(wire.BATCH_BYTES, settings.buffer_bytes)
         try:
@@ -254,17 +248,12 @@ class Publisher(Endpoint):
 
 
 class _Outlet(Channel):
-    """The channel to one consumer.
-
-    Attributes:
-        confirmed: The position that the consumer has reported.
-        confirm_at: The position after which a flush needs a report, or None.
-    """
+    """The channel to one consumer."""
 
     def __init__(self, publisher: Publisher, entry: PeerEntry, credit: wire.Credit) -> None:
         super().__init__(publisher, entry)
-        self.confirmed = 0
-        self.confirm_at: int | None = None
+        self.confirmed = 0  # the position that the consumer has reported
+        self.confirm_at: int | None = None  # the position after which a flush needs a report
         self._publisher = publisher
         self._item_credit, self._byte_credit = credit.items, credit.size
 

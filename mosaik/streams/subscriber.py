@@ -49,23 +49,17 @@ _DIAL_COST: Final = 0.005
 
 
 class Subscriber(Endpoint):
-    """The state behind a `Consumer`.
-
-    Attributes:
-        ready: The decoded items that are next.
-        arrived: Set when `queue` gains an element, and on closing.
-        built_at: The loop's time at which the consumer was built.
-    """
+    """The state behind a `Consumer`."""
 
     role = "consumer"
 
     def __init__(self, node: StreamNode, settings: Settings) -> None:
         self._codec = Codec[list[Any]](GenericAlias(list, (settings.of,)))
         super().__init__(node, settings)
-        self.ready: Final = deque[Any]()
+        self.ready: Final = deque[Any]()  # the decoded items that are next
         self.queue: Final = deque[tuple[_Inlet, wire.Batch | CodecError | None]]()
         self.built_at: Final = node.loop.time()
-        self.arrived: Final = asyncio.Event()
+        self.arrived: Final = asyncio.Event()  # set when `queue` gains an element, and on closing
         self._inlets: dict[PeerId, _Inlet] = {}
         self._decoded = 0
         self._hint = node.loop.call_later(_HINT_AFTER, self._log_hint)
@@ -171,20 +165,15 @@ class Subscriber(Endpoint):
 
 
 class _Inlet(Channel):
-    """The channel from one producer's node.
-
-    Attributes:
-        task: The task that connects and serves it, or None while the node does not announce the stream.
-        gaps: Its gaps that wait in the queue.
-        is_mismatched: True if the producer refused the last attempt, because its type differs.
-    """
+    """The channel from one producer's node."""
 
     def __init__(self, subscriber: Subscriber, entry: PeerEntry) -> None:
         super().__init__(subscriber, entry)
+        #: Connects and serves the channel. It is None while the node does not announce the stream.
         self.task: asyncio.Task[None] | None = None
-        self.gaps: Final = deque[Gap]()
+        self.gaps: Final = deque[Gap]()  # those that wait in the queue
         self.queued_items = self.queued_size = 0
-        self.is_mismatched = False
+        self.is_mismatched = False  # the producer refused the last attempt, as its type differs
         self._subscriber = subscriber
         self._settings = subscriber.settings
         self._incarnation: bytes = b""

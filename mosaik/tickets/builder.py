@@ -45,9 +45,6 @@ class JwtTicketBuilder:
     ticket = builder.build(peer)
     ```
 
-    Args:
-        key: The signing key.
-
     Raises:
         ConfigError: `key` is not a signing key, or PyJWT is not installed.
     """
@@ -105,10 +102,7 @@ class JwtTicketBuilder:
         )
 
     def expires_in(self, duration: Seconds) -> JwtTicketBuilder:
-        """Set the `exp` claim relative to the time at which each ticket is built.
-
-        Args:
-            duration: Seconds, or a `timedelta`.
+        """Set the `exp` claim to `duration` (seconds or a `timedelta`) after each ticket is built.
 
         Raises:
             ConfigError: The duration is not between 1 and 10^10 seconds.

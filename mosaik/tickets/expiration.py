@@ -69,10 +69,7 @@ class Expiration(msgspec.Struct, frozen=True, order=True):
 
     @classmethod
     def at(cls, when: clock.datetime | float) -> Expiration:
-        """Return the expiration at a given time.
-
-        Args:
-            when: An aware `datetime`, or seconds since 1970.
+        """Return the expiration at an aware `datetime`, or at a time in seconds since 1970.
 
         Raises:
             ConfigError: The time has no time zone, or is not between 0 and 2^53 seconds.
@@ -81,11 +78,7 @@ class Expiration(msgspec.Struct, frozen=True, order=True):
 
     @classmethod
     def after(cls, duration: Seconds, now: float | None = None) -> Expiration:
-        """Return the expiration a given duration from now.
-
-        Args:
-            duration: Seconds, or a `timedelta`.
-            now: Seconds since 1970. Defaults to the wall clock.
+        """Return the expiration `duration` from now, given in seconds or as a `timedelta`.
 
         Raises:
             ConfigError: The duration is not between 0 and 10^10 seconds.

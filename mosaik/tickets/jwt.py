@@ -68,7 +68,8 @@ else:
 class Jwt:
     """An immutable `TicketValidator` for JSON Web Tokens.
 
-    Create one with `with_key` or `key_set`. Each configuration method returns a new validator.
+    Create one with `with_key` or `key_set`. Each configuration method returns a new validator, and
+    raises `ConfigError` for a name that is not a string. Durations are seconds or a `timedelta`.
 
     With an HMAC key (`Hs256` and others), every node that verifies tickets can also issue them.
     With an ECDSA or EdDSA key, only the holder of the signing key can.
@@ -100,8 +101,6 @@ class Jwt:
 
         It does not depend on the order of method calls. A key set contributes only its name.
         """
-
-    # -- keys ---------------------------------------------------------------------------------------
 
     @_constructor
     def with_key(cls, key: VerifyingKey) -> Self:
@@ -171,22 +170,12 @@ class Jwt:
         """Call `changed` after each key rotation. Return a function that unsubscribes."""
         return (lambda: None) if self._set is None else self._set.watch(changed)
 
-    # -- rules --------------------------------------------------------------------------------------
-
     def allow_issuer(self, issuer: str) -> Self:
-        """Require `iss` to be this or another allowed issuer. By default `iss` is not checked.
-
-        Raises:
-            ConfigError: `issuer` is not a string.
-        """
+        """Require `iss` to be this or another allowed issuer. By default `iss` is not checked."""
         return self._with(issuers=self._policy.issuers | {check_text("allow_issuer", issuer)})
 
     def allow_audience(self, audience: str) -> Self:
-        """Require `aud` to be, or to list, this or another allowed audience. By default it is not checked.
-
-        Raises:
-            ConfigError: `audience` is not a string.
-        """
+        """Require `aud` to be, or list, this or another allowed audience. By default it is not checked."""
         return self._with(
             audiences=self._policy.audiences | {check_text("allow_audience", audience)}
         )
@@ -195,9 +184,6 @@ class Jwt:
         """Require the header's `typ` to be this or another allowed type. By default it is not checked.
 
         Give tickets their own type if the same keys also sign other tokens (RFC 8725 §3.11).
-
-        Raises:
-            ConfigError: `type_` is not a string.
         """
         return self._with(types=self._policy.types | {check_text("allow_type", type_)})
 
@@ -209,7 +195,7 @@ class Jwt:
         out.
 
         Raises:
-            ConfigError: `subject` is not a string, or a different subject is already required.
+            ConfigError: A different subject is already required.
         """
         required = check_text("require_subject", subject)
         if self._policy.subject not in (None, required):
@@ -247,9 +233,6 @@ class Jwt:
         A ticket that expires later is not valid yet; it becomes valid when `exp` is close enough.
         The limit does not apply to a ticket without `exp` (see `allow_non_expiring`).
 
-        Args:
-            duration: Seconds, or a `timedelta`.
-
         Raises:
             ConfigError: The duration is not between 0 and 10^10 seconds.
         """
@@ -260,9 +243,6 @@ class Jwt:
 
         The ticket expires when it reaches this age, even if `exp` is later.
 
-        Args:
-            duration: Seconds, or a `timedelta`.
-
         Raises:
             ConfigError: The duration is not between 0 and 10^10 seconds.
         """
@@ -270,9 +250,6 @@ class Jwt:
 
     def leeway(self, duration: Seconds) -> Self:
         """Tolerate clock skew by extending a ticket's validity by `duration` at both ends.
-
-        Args:
-            duration: Seconds, or a `timedelta`.
 
         Raises:
             ConfigError: The duration is not between 0 and 3600 seconds.
@@ -282,15 +259,8 @@ class Jwt:
     def _with(self, **changes: Any) -> Self:
         return type(self)(self._keys, self._set, msgspec.structs.replace(self._policy, **changes))
 
-    # -- validation --------------------------------------------------------------------------------
-
     def validate(self, data: bytes, entry: PeerEntry, now: float) -> Expiration:
-        """Validate a ticket and return its expiration.
-
-        Args:
-            data: The token.
-            entry: The discovery entry of the presenting peer.
-            now: The node's wall clock, in seconds since 1970.
+        """Validate a token and return its expiration, as `TicketValidator.validate` describes.
 
         Raises:
             InvalidTicket: The ticket is invalid. If it is only too early, `retry_at` is set.

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 #: Maximum nesting of objects and lists. It is fixed because the available stack depth is not.
 MAX_DEPTH: Final = 32
-#: Maximum digits of an integer.
 _MAX_DIGITS: Final = 64
 
 

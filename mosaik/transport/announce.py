@@ -122,7 +122,6 @@ def _datagram_socket(host: _Ip) -> socket.socket:
 
 
 def _is_assigned(host: _Ip) -> bool:
-    """Return True if the address is currently assigned to this machine."""
     with suppress(OSError), _datagram_socket(host) as probe:
         probe.bind((str(host), 0))
         return True

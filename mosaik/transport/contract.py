@@ -126,10 +126,9 @@ class Link(Protocol):
         ...
 
     async def receive(self, timeout: float) -> bytes:
-        """Return the next frame. Intended for handshakes, and valid only until `on_frame` is set.
+        """Return the next frame, waiting at most `timeout` seconds.
 
-        Args:
-            timeout: Seconds to wait.
+        It is meant for handshakes, and valid only until `on_frame` is set.
 
         Raises:
             LinkClosed: The link was closed.
@@ -151,10 +150,7 @@ class Transport(Protocol):
         ...
 
     async def start(self, accept: Callable[[Link], None]) -> None:
-        """Start listening.
-
-        Args:
-            accept: Called with every authenticated incoming link.
+        """Start listening, and call `accept` with every authenticated incoming link.
 
         Raises:
             NetworkError: The address cannot be bound.

@@ -1,9 +1,7 @@
 """A node's secret key and data directory.
 
 A durable store belongs to one peer id, so the key must survive restarts. It is kept in the data
-directory, readable only by its owner, next to a lock file that excludes a second process. The
-kernel releases the lock when the process exits for any reason, and child processes do not inherit
-it.
+directory, readable only by its owner, next to a `FileLock` that excludes a second process.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ _ACCEPT_SHARE: Final = 0.15
 
 
 async def listening_socket(address: HostPort, setting: str) -> socket.socket:
-    """Return a non-blocking TCP socket that listens on an address, or raise `BindError`.
+    """Return a non-blocking TCP socket that listens on an address, or raise `NetworkError`.
 
     `setting` names the setting that chooses the address, for the error message.
     """

@@ -76,11 +76,7 @@ class MemoryHub:
                 transport.abort()
 
     async def reach(self, dialler: MemoryTransport, address: str) -> MemoryTransport:
-        """Return the transport at an address, waiting while it is separated from the dialler.
-
-        Raises:
-            DialError: Nothing listens at the address.
-        """
+        """Return the transport at an address once it is reachable. Raise `DialError` if there is none."""
         while True:
             target = self.listening.get(address)
             if target is None:

@@ -154,9 +154,8 @@ class TlsLink(BaseLink):
     def frame_received(self, frame: bytes) -> None:
         self._deliver(frame)
 
-    # Backpressure: stop reading from the socket while too many frames are unread.
-
     def _on_enqueue(self, size: int) -> None:
+        """Stop reading from the socket while too many frames are unread."""
         before, self._unread = self._unread, self._unread + size + _FRAME_COST
         if before <= MAX_UNREAD < self._unread:
             self._connection.transport.pause_reading()
@@ -305,8 +304,6 @@ class TlsTransport:
         if lost:  # bounded by `LINGER` and `SHUTDOWN_TIMEOUT`
             await asyncio.wait(lost)
 
-    # Accepting.
-
     def _on_accept_error(self, error: OSError) -> None:
         self._quiet.warning("cannot accept a connection: %s", error)
 
@@ -423,8 +420,6 @@ class TlsTransport:
         self._register(connection, remote)
         self._accept(link)
         return link
-
-    # Dialling.
 
     async def dial(
         self,

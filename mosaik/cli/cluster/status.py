@@ -67,11 +67,7 @@ async def status(operator: Operator, wait: float | None, voters: int | None, as_
 async def _wait_until_healthy(
     operator: Operator, seconds: float, voters: int
 ) -> tuple[GroupReport, str | None]:
-    """Return the first healthy report and None, or else the last report and what is wrong with it.
-
-    Raises:
-        DialError: No member was reachable at the deadline.
-    """
+    """Return the first healthy report and None, or else the last report and what is wrong with it."""
     deadline = time.monotonic() + seconds
     # Under load the lag is never zero, so the members must reach a fixed index.
     target: int | None = None

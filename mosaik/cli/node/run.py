@@ -74,10 +74,7 @@ def configure_logging(settings: LoggingSection) -> None:
 
 
 def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_trace: bool) -> None:
-    """Set up logging and run a node until it stops. ``load`` is called again on SIGHUP.
-
-    The flags are the options of ``mosaik node``.
-    """
+    """Set up logging and run a node until it stops. ``load`` is called again on SIGHUP."""
     config = load()
     # Each client takes a file descriptor, and the usual soft limit is only 1,024.
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]

@@ -64,7 +64,6 @@ class EventWriter:
         self._thread.start()
 
     def report(self, event: str, **fields: Any) -> None:
-        """Queue an event without blocking."""
         self._lines.put(json.dumps({"event": event, **fields}).encode() + b"\n")
 
     def close(self) -> None:

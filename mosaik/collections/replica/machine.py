@@ -40,13 +40,7 @@ _header_codec: Final[Codec[tuple[int, int, int, int]]] = PlainCodec(tuple[int, i
 
 
 class Contents(ABC):
-    """The state of one replica of a collection.
-
-    Attributes:
-        origin: Lower versions than this, except 0, belong to earlier clusters.
-        arrivals: A counter for contents that number their items.
-        has_changed: Set by a command that changes the contents, and cleared by the machine.
-    """
+    """The state of one replica of a collection."""
 
     #: The union of the commands that apply to these contents.
     command_type: ClassVar[Any]
@@ -54,9 +48,9 @@ class Contents(ABC):
     row_type: ClassVar[Any]
 
     def __init__(self) -> None:
-        self.version = self.origin = 0
-        self.arrivals = 0
-        self.has_changed = False
+        self.version = self.origin = 0  # Versions from 1 to below `origin` are of earlier clusters.
+        self.arrivals = 0  # A counter for contents that number their items.
+        self.has_changed = False  # Set by a command, and cleared by the machine.
 
     @abstractmethod
     def __len__(self) -> int:

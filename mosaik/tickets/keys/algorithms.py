@@ -51,7 +51,6 @@ class HsKey(VerifyingKey, SigningKey):
 
     @classmethod
     def random(cls) -> Self:
-        """Generate a key from the operating system's random source."""
         return cls(os.urandom(cls._size))
 
     def verifying_key(self) -> Self:
@@ -150,7 +149,6 @@ class PrivateKey(SigningKey, Generic[V]):
 
     @classmethod
     def random(cls) -> Self:
-        """Generate a key from the operating system's random source."""
         curve = CURVES.get(cls.crv)
         material = Ed25519PrivateKey.generate() if curve is None else ec.generate_private_key(curve)
         return cls(cls._encode(material))

@@ -3,12 +3,6 @@
 Each key belongs to exactly one algorithm, so a token can never choose how a key is used. A key is
 created from raw bytes, hexadecimal digits or, except for HMAC, PEM.
 
-| Algorithm     | Verifying key | Signing key             | Raw form                                   |
-|---------------|---------------|-------------------------|--------------------------------------------|
-| HS256/384/512 | `Hs256`, ...  | the same key            | 32, 48 or 64 secret bytes                  |
-| ES256/384/512 | `Es256`, ...  | `Es256SigningKey`, ...  | compressed SEC 1 point; big-endian scalar  |
-| EdDSA         | `EdDsa`       | `EdDsaSigningKey`       | 32 bytes each (Ed25519)                    |
-
 The input may be a secret, so errors never quote it and are not chained to errors that do.
 """
 
@@ -43,10 +37,7 @@ CURVES: Final[dict[str | None, ec.EllipticCurve]] = {
 
 
 class Key(ABC):
-    """A ticket key of one algorithm.
-
-    Args:
-        raw: The key in raw form, of exactly the size that the algorithm requires.
+    """A ticket key of one algorithm, created from its raw form of exactly the required size.
 
     Attributes:
         fingerprint: A hash that identifies the key and its algorithm without revealing the key. A

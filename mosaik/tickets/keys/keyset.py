@@ -42,7 +42,6 @@ class KeySet:
                 log.exception("a watcher of the key set %s failed", self.name)
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Call `changed` after each rotation. Return a function that unsubscribes."""
         # Each subscription has its own identity, even if the callback is the same.
         token = object()
         self._watchers[token] = changed
