@@ -8,17 +8,16 @@ from typing import Any, Generic, Self, TypeVar, overload
 
 from mosaik import client as aio
 from mosaik._util.validation import Seconds
-from mosaik.blocking.handle import Attribute, Closing, call, waits
+from mosaik.blocking.handle import Attribute, Executing, call, waits
 from mosaik.blocking.loop import current
 from mosaik.config import DEFAULT_GROUP
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
-from mosaik.groups.results import AppliedRange, Consistency, QueryResultAt
+from mosaik.groups.results import Consistency, QueryResultAt
 from mosaik.machines.calls import Returning
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
-from mosaik.primitives.position import Applied
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.contract import Transport
@@ -32,7 +31,7 @@ R2 = TypeVar("R2")
 T = TypeVar("T")
 
 
-class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
+class Client(Executing[aio.Client[C, Q, R], C, R], Generic[C, Q, R]):
     """A client of a group. It has the arguments, methods and errors of `mosaik.Client`.
 
     Create one for the process and share it between threads, whose calls are pipelined. It connects
@@ -115,46 +114,6 @@ class Client(Closing[aio.Client[C, Q, R]], Generic[C, Q, R]):
     machine_version = Attribute[int | None]()
     connect = waits(aio.Client[C, Q, R].connect)
     read_events = waits(aio.Client[C, Q, R].read_events)
-
-    @overload
-    def execute(
-        self,
-        command: Returning[C, T],
-        *,
-        timeout: Seconds | None = ...,
-        idempotency_key: str | None = ...,
-    ) -> Applied[T]: ...
-    @overload
-    def execute(
-        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
-    ) -> Applied[R]: ...
-    def execute(
-        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
-    ) -> Applied[Any]:
-        """Replicate a command exactly once; see `mosaik.Client.execute`."""
-        return call(
-            self,
-            lambda client: client.execute(
-                command, timeout=timeout, idempotency_key=idempotency_key
-            ),
-        )
-
-    @overload
-    def execute_many(
-        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
-    ) -> AppliedRange[T]: ...
-    @overload
-    def execute_many(
-        self, commands: Sequence[C], *, timeout: Seconds | None = ...
-    ) -> AppliedRange[R]: ...
-    def execute_many(
-        self, commands: Sequence[Any], *, timeout: Seconds | None = None
-    ) -> AppliedRange[Any]:
-        """Replicate several commands, each exactly once; see `mosaik.Client.execute_many`."""
-        applied: AppliedRange[Any] = call(
-            self, lambda client: client.execute_many(commands, timeout=timeout)
-        )
-        return applied
 
     @overload
     def query(

@@ -6,7 +6,6 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik import coordination as aio
@@ -175,14 +174,9 @@ class Lease(Handle[aio.Lease]):
             self.check()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exception: Any) -> None:
         if not self._is_inherited:
-            current().finish(lambda: unwrap(self).__aexit__(kind, error, traceback))
+            current().finish(lambda: unwrap(self).__aexit__(*exception))
 
 
 class LockLease(Lease):
@@ -321,17 +315,12 @@ class Lock(Handle[aio.Lock]):
         self._entered.append((threading.get_ident(), lease))
         return lease
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exception: Any) -> None:
         # A block may be left by another thread than entered it, as in a generator.
         entered, thread = self._entered[::-1], threading.get_ident()
         entry = next((each for each in entered if each[0] == thread), entered[-1])
         self._entered.remove(entry)
-        entry[1].__exit__(kind, error, traceback)
+        entry[1].__exit__(*exception)
 
 
 class Election(Handle[aio.Election]):

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator
 from typing import Any, Generic, TypeVar, overload
 
-from mosaik._util.validation import Seconds
-from mosaik.blocking.handle import Attribute, Closing, Handle, call, iterate, read, waits
+from mosaik.blocking.handle import Attribute, Executing, Handle, call, iterate, read, waits
 from mosaik.groups import group as aio
 from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
-from mosaik.groups.results import AppliedRange, Consistency, QueryResultAt
+from mosaik.groups.results import Consistency, QueryResultAt
 from mosaik.machines.calls import Returning
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.position import Applied, Cursor, Index
+from mosaik.primitives.position import Cursor, Index
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -63,7 +62,7 @@ class When(Handle[aio_when.When]):
         return LogWatcher(read(self, aio_when.When.log), timeout=self._timeout)
 
 
-class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
+class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     """A group that runs in this process. It has the methods and errors of `mosaik.Group`.
 
     The builder's ``join()`` returns it. The state machine runs on mosaik's thread, so read it through
@@ -100,44 +99,6 @@ class Group(Closing[aio.Group[C, Q, R]], Generic[C, Q, R]):
     def when(self, *, timeout: float | None = None) -> When:
         """Return the conditions. Each wait raises `TimeoutError` after ``timeout`` seconds, unless None."""
         return When(read(self, lambda group: group.when()), timeout=timeout)
-
-    @overload
-    def execute(
-        self,
-        command: Returning[C, T],
-        *,
-        timeout: Seconds | None = ...,
-        idempotency_key: str | None = ...,
-    ) -> Applied[T]: ...
-    @overload
-    def execute(
-        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
-    ) -> Applied[R]: ...
-    def execute(
-        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
-    ) -> Applied[Any]:
-        """Replicate a command exactly once, and wait until this node has applied it."""
-        return call(
-            self,
-            lambda group: group.execute(command, timeout=timeout, idempotency_key=idempotency_key),
-        )
-
-    @overload
-    def execute_many(
-        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
-    ) -> AppliedRange[T]: ...
-    @overload
-    def execute_many(
-        self, commands: Sequence[C], *, timeout: Seconds | None = ...
-    ) -> AppliedRange[R]: ...
-    def execute_many(
-        self, commands: Sequence[Any], *, timeout: Seconds | None = None
-    ) -> AppliedRange[Any]:
-        """Replicate commands in order, each exactly once, and wait until this node has applied all."""
-        applied: AppliedRange[Any] = call(
-            self, lambda group: group.execute_many(commands, timeout=timeout)
-        )
-        return applied
 
     @overload
     def query(self, query: Returning[Q, T], consistency: Consistency = ...) -> T: ...

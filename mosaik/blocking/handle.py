@@ -8,15 +8,33 @@ another handle, are written out.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from functools import wraps
-from typing import Any, Concatenate, Final, Generic, Never, ParamSpec, Protocol, Self, TypeVar, cast
+from typing import (
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    Never,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+    overload,
+)
 
+from mosaik._util.validation import Seconds
 from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError
+from mosaik.groups.results import AppliedRange
+from mosaik.machines.calls import Returning
+from mosaik.primitives.position import Applied
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
+C = TypeVar("C")
+R = TypeVar("R")
 T = TypeVar("T")
 P = ParamSpec("P")
 
@@ -82,6 +100,52 @@ class Closing(Handle[C_co]):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class Executing(Closing[C_co], Generic[C_co, C, R]):
+    """The commands of `Group` and `Client`."""
+
+    @overload
+    def execute(
+        self,
+        command: Returning[C, T],
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: str | None = ...,
+    ) -> Applied[T]: ...
+    @overload
+    def execute(
+        self, command: C, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+    ) -> Applied[R]: ...
+    def execute(
+        self, command: Any, *, timeout: Seconds | None = None, idempotency_key: str | None = None
+    ) -> Applied[Any]:
+        """Replicate a command exactly once; see `mosaik.Group.execute` and `mosaik.Client.execute`."""
+
+        def work(target: Any) -> Any:
+            return target.execute(command, timeout=timeout, idempotency_key=idempotency_key)
+
+        applied: Applied[Any] = call(self, work)
+        return applied
+
+    @overload
+    def execute_many(
+        self, commands: Sequence[Returning[C, T]], *, timeout: Seconds | None = ...
+    ) -> AppliedRange[T]: ...
+    @overload
+    def execute_many(
+        self, commands: Sequence[C], *, timeout: Seconds | None = ...
+    ) -> AppliedRange[R]: ...
+    def execute_many(
+        self, commands: Sequence[Any], *, timeout: Seconds | None = None
+    ) -> AppliedRange[Any]:
+        """Replicate several commands in order, each exactly once."""
+
+        def work(target: Any) -> Any:
+            return target.execute_many(commands, timeout=timeout)
+
+        applied: AppliedRange[Any] = call(self, work)
+        return applied
 
 
 def unwrap(handle: Handle[A]) -> A:
