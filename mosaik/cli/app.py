@@ -29,67 +29,40 @@ INTERRUPTED: Final = 130
 _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
+#: The module below `mosaik.cli` that defines each command, and the command's summary.
 _COMMANDS: Final = {
-    "backup": LazyCommand(
-        "mosaik.cli.cluster.administration:backup", "Back up a running group to FILE."
-    ),
-    "cluster": LazyCommand(
-        "mosaik.cli.cluster.up:cluster", "Run a local cluster to experiment with."
-    ),
-    "demo": LazyCommand(
-        "mosaik.cli.demo:demo", "Kill a local cluster's leader repeatedly; check for data loss."
-    ),
-    "execute": LazyCommand("mosaik.cli.cluster.calls:execute", "Apply a command of your machine."),
-    "key": LazyCommand("mosaik.cli.key:key", "Manage group keys, credentials and ticket keys."),
-    "kv": LazyCommand(
-        "mosaik.cli.cluster.kv:kv", "Read, write and watch the keys of a KeyValue group."
-    ),
-    "leader": LazyCommand(
-        "mosaik.cli.cluster.administration:leader", "Transfer the leadership of a running group."
-    ),
-    "lock": LazyCommand("mosaik.cli.cluster.lock:lock", "Run a command while holding a lock."),
-    "locks": LazyCommand(
-        "mosaik.cli.cluster.kv:locks", "List the locks with their holders and waiters."
-    ),
-    "log": LazyCommand(
-        "mosaik.cli.log:log", "Inspect, copy, back up and restore a stopped node's logs."
-    ),
-    "member": LazyCommand(
-        "mosaik.cli.cluster.administration:member",
+    "backup": ("cluster.administration", "Back up a running group to FILE."),
+    "cluster": ("cluster.up", "Run a local cluster to experiment with."),
+    "demo": ("demo", "Kill a local cluster's leader repeatedly; check for data loss."),
+    "execute": ("cluster.calls", "Apply a command of your machine."),
+    "key": ("key", "Manage group keys, credentials and ticket keys."),
+    "kv": ("cluster.kv", "Read, write and watch the keys of a KeyValue group."),
+    "leader": ("cluster.administration", "Transfer the leadership of a running group."),
+    "lock": ("cluster.lock", "Run a command while holding a lock."),
+    "locks": ("cluster.kv", "List the locks with their holders and waiters."),
+    "log": ("log", "Inspect, copy, back up and restore a stopped node's logs."),
+    "member": (
+        "cluster.administration",
         "List, inspect and remove the members of a running group.",
     ),
-    "node": LazyCommand(
-        "mosaik.cli.node:node", "Run a node of the configured groups until SIGTERM or SIGINT."
-    ),
-    "query": LazyCommand("mosaik.cli.cluster.calls:query", "Run a query of your machine."),
-    "reconfigure": LazyCommand(
-        "mosaik.cli.cluster.administration:reconfigure", "Change the timeouts of a running group."
-    ),
-    "recover": LazyCommand(
-        "mosaik.cli.recover:recover", "Recover a group from corruption or permanent quorum loss."
-    ),
-    "snapshot": LazyCommand(
-        "mosaik.cli.cluster.administration:snapshot", "Take snapshots on a running group's members."
-    ),
-    "status": LazyCommand(
-        "mosaik.cli.cluster.status:status", "Show a group's members, their lag, and any problems."
-    ),
-    "storage": LazyCommand("mosaik.cli.storage:storage", "List and test storage backends."),
-    "stream": LazyCommand(
-        "mosaik.cli.cluster.stream:stream", "List streams and print their items."
-    ),
-    "ticket": LazyCommand(
-        "mosaik.cli.ticket:ticket", "Issue and verify tickets (node credentials)."
-    ),
-    "upgrade": LazyCommand(
-        "mosaik.cli.cluster.administration:upgrade", "Put a new state machine version in force."
-    ),
+    "node": ("node", "Run a node of the configured groups until SIGTERM or SIGINT."),
+    "query": ("cluster.calls", "Run a query of your machine."),
+    "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
+    "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
+    "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
+    "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
+    "storage": ("storage", "List and test storage backends."),
+    "stream": ("cluster.stream", "List streams and print their items."),
+    "ticket": ("ticket", "Issue and verify tickets (node credentials)."),
+    "upgrade": ("cluster.administration", "Put a new state machine version in force."),
+}
+_LAZY: Final = {
+    name: LazyCommand(f"mosaik.cli.{module}:{name}", summary)
+    for name, (module, summary) in _COMMANDS.items()
 }
 
 
-@click.group(
-    cls=LazyGroup, lazy=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
-)
+@click.group(cls=LazyGroup, lazy=_LAZY, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(mosaik.__version__, prog_name="mosaik")
 def cli() -> None:
     """Run and administer Raft groups."""

@@ -12,7 +12,7 @@ from mosaik._util.secret_file import KeyFile
 from mosaik.cli.cluster.credentials import describe_credential, issue, revoke
 from mosaik.cli.cluster.rotate import rotate
 from mosaik.cli.options import group_access_option, json_option
-from mosaik.cli.output import format_fields, print_json, print_lines
+from mosaik.cli.output import format_fields, print_result
 from mosaik.errors import ConfigError
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey, read_key_or_credential
@@ -42,14 +42,9 @@ _KINDS: Final[Mapping[str, Callable[[], SigningKey]]] = {
 _file = click.Path(dir_okay=False, path_type=Path)
 
 
-@click.group()
+@click.group(commands=[issue, revoke, rotate])
 def key() -> None:
     """Manage group keys, credentials and ticket keys."""
-
-
-key.add_command(issue)
-key.add_command(revoke)
-key.add_command(rotate)
 
 
 @key.command()
@@ -107,10 +102,7 @@ def show(path: Path, as_json: bool, allow_group_access: bool) -> None:
     The secret is never printed.
     """
     fields = _describe_key(path, allow_group_access)
-    if as_json:
-        print_json(fields)
-        return
-    print_lines([str(path), *format_fields(fields.items())])
+    print_result(fields, [str(path), *format_fields(fields.items())], as_json=as_json)
 
 
 def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:

@@ -44,12 +44,12 @@ def print_lines(lines: Iterable[str]) -> None:
     click.echo("\n".join(lines))
 
 
-def print_result(value: object, text: str, *, as_json: bool) -> None:
-    """Print a command's result as JSON or as text."""
+def print_result(value: object, text: str | Iterable[str], *, as_json: bool) -> None:
+    """Print a command's result as JSON, or as a text or its lines."""
     if as_json:
         print_json(value)
     else:
-        click.echo(text)
+        print_lines([text] if isinstance(text, str) else text)
 
 
 def print_warning(message: str) -> None:
@@ -185,8 +185,6 @@ def format_suspect(first: int, last: int) -> str:
 
 def printable(text: str) -> str:
     """Escape control characters, so that untrusted text cannot send commands to a terminal."""
-    if text.isprintable():
-        return text
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
     )

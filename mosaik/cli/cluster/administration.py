@@ -17,8 +17,6 @@ from mosaik.cli.output import (
     format_size,
     format_suspect,
     format_table,
-    print_json,
-    print_lines,
     print_result,
     print_warning,
     printable,
@@ -44,10 +42,7 @@ def member() -> None:
 async def list_members(operator: Operator, as_json: bool) -> None:
     """List the members. Unlike `mosaik status`, it succeeds without a quorum."""
     report = await operator.status()
-    if as_json:
-        print_json(report.members)
-    else:
-        print_lines(format_members(report))
+    print_result(report.members, format_members(report), as_json=as_json)
 
 
 @member.command()
@@ -61,12 +56,10 @@ async def inspect(operator: Operator, peer: str, as_json: bool) -> int:
     needed. Exits with status 1 if the node is not part of a quorum.
     """
     report = await operator.status(peer)
-    if as_json:
-        print_json(report)
-    else:
-        details = format_fields((name, printable(str(value))) for name, value in _details(report))
-        title = f"node {report.peer[:10]} of group {report.group[:10]}"
-        print_lines([title, *details, "", *format_members(report), *format_problems(report)])
+    details = format_fields((name, printable(str(value))) for name, value in _details(report))
+    title = f"node {report.peer[:10]} of group {report.group[:10]}"
+    lines = [title, *details, "", *format_members(report), *format_problems(report)]
+    print_result(report, lines, as_json=as_json)
     return Exit.OK if report.has_quorum else Exit.FAILED
 
 
@@ -204,11 +197,8 @@ async def snapshot(operator: Operator, peer: str | None, as_json: bool) -> int:
             failures[each] = error
     if failures and not taken:
         raise next(iter(failures.values()))
-    if as_json:
-        print_json(taken)
-    else:
-        rows = [(id[:10], f"{s.index:,}", format_size(s.size)) for id, s in taken.items()]
-        print_lines(format_table([("MEMBER", "INDEX", "SIZE"), *rows]))
+    rows = [(id[:10], f"{s.index:,}", format_size(s.size)) for id, s in taken.items()]
+    print_result(taken, format_table([("MEMBER", "INDEX", "SIZE"), *rows]), as_json=as_json)
     for each, failure in failures.items():
         print_warning(f"no snapshot on {each[:10]}: {format_error(failure)}")
     return Exit.OK if taken and not failures else Exit.FAILED
@@ -266,4 +256,4 @@ async def reconfigure(operator: Operator, changes: dict[str, float], as_json: bo
     """
     settings = await operator.reconfigure(**changes)
     table = format_table((name, f"{value:g}") for name, value in settings.items())
-    print_result(settings, "\n".join(table), as_json=as_json)
+    print_result(settings, table, as_json=as_json)

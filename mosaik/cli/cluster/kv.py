@@ -23,7 +23,7 @@ from mosaik.cli.output import (
     printable,
 )
 from mosaik.client import Client
-from mosaik.coordination import KV, Item
+from mosaik.coordination import KV
 from mosaik.errors import QueryOffline
 from mosaik.machines.key_value.limits import MAX_VALUE_BYTES
 from mosaik.machines.key_value.requests import GetClaimants
@@ -61,7 +61,7 @@ async def get(
     if prefix:
         async for each in KV(client).items(key, revision=revision):
             if as_json:
-                _print_item(each)
+                _print_json_line(**asdict(each))
             else:
                 click.echo(f"{printable(each.key)}\t{_escape(each.value)}")
         return Exit.OK
@@ -70,7 +70,7 @@ async def get(
         print_warning(f"there is no key {key!r}; `mosaik kv get --prefix ''` lists all keys")
         return Exit.NOT_FOUND
     if as_json:
-        _print_item(item)
+        _print_json_line(**asdict(item))
     elif sys.stdout.isatty():
         click.echo("\n".join(map(_escape, item.value.splitlines())))
     else:
@@ -204,10 +204,6 @@ async def locks(client: Client[Any, Any, Any], prefix: str, as_json: bool) -> No
 
 def _escape(value: bytes) -> str:
     return printable(value.decode(errors="backslashreplace"))
-
-
-def _print_item(item: Item) -> None:
-    _print_json_line(**asdict(item))
 
 
 def _print_json_line(value: bytes | None, **fields: object) -> None:

@@ -66,7 +66,7 @@ async def status(operator: Operator, as_json: bool) -> int:
     lines = [f"the new key is {report.keys[0][:10]}; the old key {old}", ""]
     lines += format_table([("MEMBER", "NAME", "KEY", "CLIENTS WITH THE OLD KEY"), *rows])
     result = {"keys": report.keys, "has_new_key": members, "old_key_clients": clients}
-    print_result(result, "\n".join(lines), as_json=as_json)
+    print_result(result, lines, as_json=as_json)
     return Exit.OK if all(members.values()) and not any(clients.values()) else Exit.FAILED
 
 
@@ -85,7 +85,7 @@ async def finish(operator: Operator, as_json: bool) -> None:
     lines.append(
         "the old key is retired; drop it from the key files with `mosaik key rotate prune`"
     )
-    print_result({"removed": [peer.hex() for peer in removed]}, "\n".join(lines), as_json=as_json)
+    print_result({"removed": [peer.hex() for peer in removed]}, lines, as_json=as_json)
 
 
 @rotate.command()

@@ -13,8 +13,7 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import (
     format_members,
     format_problems,
-    print_json,
-    print_lines,
+    print_result,
     print_warning,
     printable,
 )
@@ -55,10 +54,7 @@ async def status(operator: Operator, wait: float | None, voters: int | None, as_
         report, obstacle = await operator.status(), None
     else:
         report, obstacle = await _wait_until_healthy(operator, wait, voters or 1)
-    if as_json:
-        print_json(report)
-    else:
-        print_lines(_lines(report))
+    print_result(report, _lines(report), as_json=as_json)
     if obstacle is not None:
         print_warning(f"the group is not healthy after {wait:g} s: {printable(obstacle)}")
     return Exit.OK if report.has_quorum and obstacle is None else Exit.FAILED

@@ -38,7 +38,7 @@ async def list_(streams: Streams, key: GroupKey | None, as_json: bool) -> None:
     rows = [
         (printable(it[0]), it[1], it[2][:10], it[3], printable(" ".join(it[4]))) for it in listed
     ]
-    table = "\n".join(format_table([[field.upper() for field in fields], *rows]))
+    table = format_table([[field.upper() for field in fields], *rows])
     text = table if rows else "no streams; a private stream is listed only with its --key-file"
     print_result([dict(zip(fields, it, strict=True)) for it in listed], text, as_json=as_json)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from functools import partial
+from typing import Any
 
 import click
 
@@ -44,25 +45,7 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 @click.option("--control", is_flag=True, hidden=True, help="Serve requests on standard input.")
 @click.option("--parent", type=int, hidden=True, help="Exit when the process with this id exits.")
 @click.option("--apply-trace", is_flag=True, hidden=True, help="Record every applied command.")
-def node(
-    config_file: str | None,
-    data_dir: str | None,
-    listen: str | None,
-    bootstrap: tuple[str, ...],
-    monitoring: str | None,
-    etcd: str | None,
-    storage: str | None,
-    key_file: str | None,
-    machine: str | None,
-    allow_group_access: bool,
-    leave_on_shutdown: bool | None,
-    log_format: str | None,
-    log_level: str | None,
-    events: bool,
-    control: bool,
-    parent: int | None,
-    apply_trace: bool,
-) -> None:
+def node(config_file: str | None, parent: int | None, **options: Any) -> None:
     """Run a node of the configured groups until SIGTERM or SIGINT.
 
     The options override the configuration file. SIGHUP reloads the group key, the
@@ -80,18 +63,18 @@ def node(
     if parent is not None:
         exit_with_parent(parent)
     arguments = {
-        "network.data_dir": data_dir,
-        "network.listen": listen,
-        "network.bootstrap": list(bootstrap) or None,
-        "network.allow_group_access": allow_group_access or None,
-        "monitoring.listen": monitoring,
-        "etcd.listen": etcd,
-        "storage.url": storage,
-        "group.key_file": key_file,
-        "group.machine": machine,
-        "group.leave_on_shutdown": leave_on_shutdown,
-        "logging.format": log_format,
-        "logging.level": log_level,
+        "network.data_dir": options["data_dir"],
+        "network.listen": options["listen"],
+        "network.bootstrap": list(options["bootstrap"]) or None,
+        "network.allow_group_access": options["allow_group_access"] or None,
+        "monitoring.listen": options["monitoring"],
+        "etcd.listen": options["etcd"],
+        "storage.url": options["storage"],
+        "group.key_file": options["key_file"],
+        "group.machine": options["machine"],
+        "group.leave_on_shutdown": options["leave_on_shutdown"],
+        "logging.format": options["log_format"],
+        "logging.level": options["log_level"],
     }
-    load = partial(load_config, config_file, arguments)
-    run_node(load, events=events, control=control, apply_trace=apply_trace)
+    flags = {name: options[name] for name in ("events", "control", "apply_trace")}
+    run_node(partial(load_config, config_file, arguments), **flags)

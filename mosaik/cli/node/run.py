@@ -29,6 +29,8 @@ from mosaik.groups import Group
 from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
 
+_logger = logging.getLogger("mosaik.node")
+
 T = TypeVar("T")
 #: The groups that an exception from their state machine has ended, with their errors.
 _Halted = dict[Group[Any, Any, Any], GroupTerminated]
@@ -99,7 +101,7 @@ def _log_failure() -> Generator[None]:
     try:
         yield
     except Exception as error:
-        logging.getLogger("mosaik.node").critical(
+        _logger.critical(
             "%s",
             format_error(error),
             exc_info=not isinstance(error, MosaikError),
@@ -206,7 +208,7 @@ async def _leave(group: Group[Any, Any, Any], report: ReportEvent) -> None:
         if error.__cause__ is not None:  # Otherwise it has left already.
             raise
     except (ConfigError, OutcomeUnknown) as error:
-        logging.getLogger("mosaik.node").warning(
+        _logger.warning(
             "could not leave the group, so this node stops and keeps its log: %s", error
         )
     else:
@@ -228,7 +230,7 @@ async def _reload_files(
             try:
                 await group.replace_key(await asyncio.to_thread(load_key, reload().for_group(name)))
             except (ConfigError, GroupTerminated) as error:
-                logging.getLogger("mosaik.node").error("keeping the previous group key: %s", error)  # noqa: TRY400 - not a bug
+                _logger.error("keeping the previous group key: %s", error)  # noqa: TRY400 - not a bug
 
 
 async def _watch(
@@ -273,7 +275,7 @@ def _log_event(event: str, **fields: Any) -> None:
     if event == "leader":
         return  # The group logs its leaders itself.
     text = "".join(f" {name}={value}" for name, value in fields.items())
-    logging.getLogger("mosaik.node").info("%s%s", event, text, extra={"event": event, **fields})
+    _logger.info("%s%s", event, text, extra={"event": event, **fields})
 
 
 def exit_with_parent(parent: int) -> None:

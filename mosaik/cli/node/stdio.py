@@ -82,9 +82,7 @@ class EventWriter:
                 except BlockingIOError:  # another process that shares the descriptor set O_NONBLOCK
                     select.select([], [self._output], [])
                 except OSError:  # the output is a file on a full disk
-                    time.sleep(
-                        _RETRY_DELAY
-                    )  # no event signals free space, and only this thread waits
+                    time.sleep(_RETRY_DELAY)  # no event signals free space
 
 
 class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,11 +118,8 @@ async def serve_requests(
                 try:
                     request = msgspec.json.decode(line, type=StdioRequest)
                 except (msgspec.MsgspecError, RecursionError) as error:
-                    report(
-                        "response",
-                        id=None,
-                        error=f"{type(error).__name__}: invalid request: {error}",
-                    )
+                    reason = f"{type(error).__name__}: invalid request: {error}"
+                    report("response", id=None, error=reason)
                     continue
                 tasks.create_task(_respond(request, group, machine, report))
     finally:
