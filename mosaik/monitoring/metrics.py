@@ -89,6 +89,37 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "quota_bytes": ("Size from which it refuses to grow.", lambda group: group.quota_bytes),
 }
 
+#: The counters without labels, by the name of their field in the node's activity.
+_COUNTERS: Final = {
+    "entries_applied": "Log entries applied.",
+    "commands_failed": "Commands that raised an exception.",
+    "elections": "Terms in which this node was a candidate.",
+    "leader_changes": "Times that this node learned of a leader.",
+    "store_failures": "Failures after which a store was reopened.",
+    "snapshots_taken": "Snapshots taken.",
+    "snapshots_restored": "Snapshots restored.",
+    "snapshot_failures": "Failed attempts to take or download a snapshot.",
+}
+
+_HISTOGRAMS: Final[Mapping[str, tuple[str, Callable[[NodeStatus], Histogram]]]] = {
+    "commit_duration": (
+        "Time from appending a batch to committing it, on the leader.",
+        lambda node: node.activity.commit_latency,
+    ),
+    "sync_duration": (
+        "Time from submitting a write to the store until it is durable.",
+        lambda node: node.activity.sync_latency,
+    ),
+    "apply_duration": (
+        "Time from a batch being committed and durable until it is applied.",
+        lambda node: node.activity.apply_latency,
+    ),
+    "event_loop_delay": (
+        "Lateness of a timer that is due ten times per second.",
+        lambda node: node.loop_delay,
+    ),
+}
+
 #: The metrics of streams: their help and their value. Those that end in ``_total`` are counters.
 _STREAM_METRICS: Final[Mapping[str, tuple[str, Callable[[StreamStats], float]]]] = {
     "items_total": ("Items that the application sent or took.", lambda it: it.items),
@@ -161,30 +192,12 @@ def _node_gauges(status: NodeStatus, omitted: int) -> Iterator[Metric]:
 
 def _counters(status: NodeStatus) -> Iterator[Metric]:
     counters = status.activity.counters
-    for name, help_text, value in (
-        ("entries_applied", "Log entries applied.", counters.entries_applied),
-        ("commands_failed", "Commands that raised an exception.", counters.commands_failed),
-        ("elections", "Terms in which this node was a candidate.", counters.elections),
-        ("leader_changes", "Times that this node learned of a leader.", counters.leader_changes),
-        ("store_failures", "Failures after which a store was reopened.", counters.store_failures),
-        ("snapshots_taken", "Snapshots taken.", counters.snapshots_taken),
-        ("snapshots_restored", "Snapshots restored.", counters.snapshots_restored),
-        (
-            "snapshot_failures",
-            "Failed attempts to take or download a snapshot.",
-            counters.snapshot_failures,
-        ),
-    ):
-        yield CounterMetricFamily(f"mosaik_{name}_total", help_text, value=value)
+    for name, help_text in _COUNTERS.items():
+        yield CounterMetricFamily(f"mosaik_{name}_total", help_text, value=getattr(counters, name))
+    outcomes = ("applied", "rejected", "unknown")
+    counts = {outcome: getattr(counters, f"proposals_{outcome}") for outcome in outcomes}
     yield _counter(
-        "proposals",
-        "Commands submitted through this node, by outcome.",
-        "outcome",
-        {
-            "applied": counters.proposals_applied,
-            "rejected": counters.proposals_rejected,
-            "unknown": counters.proposals_unknown,
-        },
+        "proposals", "Commands submitted through this node, by outcome.", "outcome", counts
     )
     reasons = ("expired", "foreign", "insufficient", "revoked")
     denied = {reason: getattr(counters, f"denied_{reason}") for reason in reasons}
@@ -201,27 +214,11 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
 
 
 def _histograms(status: NodeStatus) -> Iterator[Metric]:
-    activity = status.activity
-    yield _histogram(
-        "commit_duration",
-        "Time from appending a batch to committing it, on the leader.",
-        activity.commit_latency,
-    )
-    yield _histogram(
-        "sync_duration",
-        "Time from submitting a write to the store until it is durable.",
-        activity.sync_latency,
-    )
-    yield _histogram(
-        "apply_duration",
-        "Time from a batch being committed and durable until it is applied.",
-        activity.apply_latency,
-    )
-    yield _histogram(
-        "event_loop_delay",
-        "Lateness of a timer that is due ten times per second.",
-        status.loop_delay,
-    )
+    for name, (help_text, read) in _HISTOGRAMS.items():
+        histogram = read(status)
+        bounds = [*map(str, histogram.bounds), "+Inf"]
+        buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
+        yield HistogramMetricFamily(f"mosaik_{name}_seconds", help_text, buckets, histogram.sum)
 
 
 def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
@@ -319,12 +316,6 @@ def _counter(name: str, help_text: str, label: str, samples: Mapping[str, int]) 
     for value, count in samples.items():
         family.add_metric([value], count)
     return family
-
-
-def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:
-    bounds = [*map(str, histogram.bounds), "+Inf"]
-    buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
-    return HistogramMetricFamily(f"mosaik_{name}_seconds", help_text, buckets, histogram.sum)
 
 
 def _short(identifier: str) -> str:

@@ -231,7 +231,7 @@ class Monitor:
             self._last,
             addresses=catalog.local().entry.addresses,
             time=time.time(),
-            known_peers=sum(1 for _ in catalog.signed_peers()),
+            known_peers=len(catalog),
             groups=tuple(reports),
             streams=self._streams(),
             activity=totals.activity,
