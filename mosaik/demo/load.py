@@ -7,6 +7,7 @@ import hashlib
 import sysconfig
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from itertools import count
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -40,9 +41,7 @@ def library_records() -> list[DemoRecord]:
 
 def generations(records: Sequence[DemoRecord]) -> Iterator[list[DemoRecord]]:
     """Yield the records endlessly, each time with new keys."""
-    generation = 0
-    while True:
-        generation += 1
+    for generation in count(1):
         yield [DemoRecord(f"{generation}/{record.key}", record.value) for record in records]
 
 

@@ -6,6 +6,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -177,23 +178,18 @@ async def _replicate(
     return load
 
 
+@dataclass
 class _Killer:
     """Kills the leader repeatedly, always with commands in flight."""
 
-    def __init__(
-        self,
-        options: DemoOptions,
-        cluster: Cluster,
-        group: Group[Any, Any, Any],
-        report: DemoReport,
-        say: Callable[[str], None],
-    ) -> None:
-        self._options = options
-        self._cluster = cluster
-        self._group = group
-        self._report = report
-        self._say = say
-        self._random = random.Random(options.seed)  # noqa: S311 - it spreads kills, and protects nothing
+    _options: DemoOptions
+    _cluster: Cluster
+    _group: Group[Any, Any, Any]
+    _report: DemoReport
+    _say: Callable[[str], None]
+
+    def __post_init__(self) -> None:
+        self._random = random.Random(self._options.seed)  # noqa: S311 - not for security
         self._acknowledged = 0
         self._arrived = asyncio.Event()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import zip_longest
 from typing import Any, Final
 
@@ -53,9 +54,8 @@ async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings,
     last = max(ledger.acknowledged.values(), default=0)
     for node in cluster.nodes:
         await node.wait_applied(last, timeout=REPLAY_TIMEOUT)
-        check_state(
-            findings, node.name, await node.query(Map.Items(), timeout=REPLAY_TIMEOUT), ledger
-        )
+        state = await node.query(Map.Items(), timeout=REPLAY_TIMEOUT)
+        check_state(findings, node.name, state, ledger)
     # Kill the nodes: a leader that stops gracefully transfers leadership, which appends to the log.
     await cluster.kill()
     logs = await cluster.read_logs(Map(str, str).command_type)
@@ -78,14 +78,13 @@ def check_state(
     findings: DemoFindings, where: str, state: Mapping[str, str], ledger: CommandLedger
 ) -> None:
     """Check that a node's state holds every acknowledged command and nothing that was not sent."""
+    add = partial(findings.add, f"{where}, strong read")
     wrong = {key for key in ledger.acknowledged if state.get(key) != ledger.sent[key]}
-    findings.add(
-        f"{where}, strong read", "acknowledged commands missing or changed", wrong, lost=True
-    )
+    add("acknowledged commands missing or changed", wrong, lost=True)
     known = ledger.acknowledged.keys() | ledger.unknown
-    findings.add(f"{where}, strong read", "values that were never sent", state.keys() - known)
+    add("values that were never sent", state.keys() - known)
     changed = {key for key in ledger.unknown & state.keys() if state[key] != ledger.sent[key]}
-    findings.add(f"{where}, strong read", "changed values", changed)
+    add("changed values", changed)
     findings.unknown_applied |= ledger.unknown & state.keys()
 
 
@@ -103,30 +102,24 @@ def check_log(
     numbered = {(keys[entry.index], _number(entry)) for entry in commands}
     counts = Counter(key for key, _ in numbered)
     pruned = _pruned_index(log)
-    retried = {
-        keys[entry.index] for entry in commands if entry.session
-    }  # Perhaps of a pruned entry.
+    # Each of these may repeat a pruned entry.
+    retried = {keys[entry.index] for entry in commands if entry.session}
+    add = partial(findings.add, f"{where}, log")
     missing = {
         key
         for key, at in ledger.acknowledged.items()
         if counts[key] != int(at > pruned or key in retried)
     }
-    findings.add(
-        f"{where}, log", "acknowledged commands not present exactly once", missing, lost=True
-    )
+    add("acknowledged commands not present exactly once", missing, lost=True)
     moved = {
         key
         for key, at in ledger.acknowledged.items()
         if counts[key] and at > pruned and keys.get(at) != key
     }
-    findings.add(f"{where}, log", "acknowledged commands at another index", moved, lost=True)
+    add("acknowledged commands at another index", moved, lost=True)
     duplicated = {key for key in ledger.unknown if counts[key] > 1}
-    findings.add(
-        f"{where}, log", "commands with unknown outcome present more than once", duplicated
-    )
-    findings.add(
-        f"{where}, log", "commands that were never sent", counts.keys() - ledger.sent.keys()
-    )
+    add("commands with unknown outcome present more than once", duplicated)
+    add("commands that were never sent", counts.keys() - ledger.sent.keys())
 
 
 def _number(entry: Entry[Any]) -> object:
