@@ -6,8 +6,9 @@ import asyncio
 import logging
 import os
 import warnings
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
 from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
@@ -18,7 +19,7 @@ import msgspec
 from mosaik._util.loops import is_interactive
 from mosaik._util.validation import check_node_name
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
-from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
+from mosaik.discovery import Discovery, DiscoveryConfig
 from mosaik.discovery.mdns import Mdns, require_mdns
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
 from mosaik.errors import ConfigError, NetworkError
@@ -387,10 +388,10 @@ class Network:
             if etcd is not None:
                 discovery.add_ticket(etcd.client_urls(transport.addresses))
             await discovery.start()
+            resources = undo.pop_all()
             self._running = _Running(
-                identity, transport, discovery, tickets, monitoring_address, undo.pop_all()
+                identity, transport, discovery, tickets, monitoring_address, etcd, claims, resources
             )
-            self._running.claims, self._running.etcd = claims, etcd
         if etcd is not None:
             etcd.front.roster = self._running.roster
         if self._monitoring_app is not None:
@@ -574,6 +575,10 @@ class _GroupsNode:
         self._discovery = running.discovery
         self.badges: Final = running.discovery.badges
         self.accept: Final = handlers.add
+        self.bootstrap_status: Final = running.discovery.bootstrap_status
+        self.neighbours: Final = running.discovery.neighbours
+        self.add_groups: Final = running.discovery.add_groups
+        self.remove_groups: Final = running.discovery.remove_groups
 
     def entry(self) -> SignedPeerEntry:
         return self._discovery.catalog().local()
@@ -584,14 +589,8 @@ class _GroupsNode:
     def peers(self) -> Iterable[SignedPeerEntry]:
         return self._discovery.catalog().signed_peers()
 
-    def bootstrap_status(self) -> BootstrapStatus:
-        return self._discovery.bootstrap_status()
-
     def entry_of(self, peer: PeerId) -> SignedPeerEntry | None:
         return self._discovery.catalog().get_signed(peer)
-
-    def neighbours(self) -> Collection[PeerId]:
-        return self._discovery.neighbours()
 
     def feed(self, entry: SignedPeerEntry) -> None:
         self._discovery.feed(entry)
@@ -599,42 +598,30 @@ class _GroupsNode:
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         return self._discovery.watch(lambda _: changed())
 
-    def add_groups(self, *groups: Digest) -> None:
-        self._discovery.add_groups(*groups)
-
-    def remove_groups(self, *groups: Digest) -> None:
-        self._discovery.remove_groups(*groups)
-
     async def dial(self, address: str, peer: PeerId, timeout: float) -> Link:
         from mosaik.groups.bonds.wire import PROTOCOL
 
         return await self._discovery.dial_logged(address, PROTOCOL, peer, timeout=timeout)
 
 
+@dataclass(eq=False, repr=False)
 class _Running:
     """The resources of a started node."""
 
-    def __init__(
-        self,
-        identity: Identity,
-        transport: Transport,
-        discovery: Discovery,
-        tickets: NodeTickets | None,
-        monitoring_address: str | None,
-        resources: AsyncExitStack,
-    ) -> None:
-        self.identity = identity
-        self.transport = transport
-        self.discovery = discovery
-        self.tickets = tickets
-        self.monitoring_address = monitoring_address
-        self.groups: Groups | None = None
-        self.streams: Streams | None = None
-        self.monitor: Monitor | None = None
-        self.etcd: EtcdServer | None = None
-        discovery.validators = self._validators_in_use
-        self.resources = resources
-        self.claims: set[tuple[Digest, object]] = set()
+    identity: Identity
+    transport: Transport
+    discovery: Discovery
+    tickets: NodeTickets | None
+    monitoring_address: str | None
+    etcd: EtcdServer | None
+    claims: set[tuple[Digest, object]]
+    resources: AsyncExitStack
+    groups: Groups | None = None
+    streams: Streams | None = None
+    monitor: Monitor | None = None
+
+    def __post_init__(self) -> None:
+        self.discovery.validators = self._validators_in_use
         self._closing = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
