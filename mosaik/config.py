@@ -371,11 +371,7 @@ def _from_table(path: Path, section: str, values: dict[str, Any]) -> Iterator[_S
 def _resolve_paths(path: Path, value: Any) -> Any:
     """Resolve a path, or a list of paths, relative to the directory of the configuration file."""
     if isinstance(value, list):
-        return [_resolve_path(path, each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # TOML may hold anything
-    return _resolve_path(path, value)
-
-
-def _resolve_path(path: Path, value: Any) -> Any:
+        return [_resolve_paths(path, each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # TOML may hold anything
     return str(path.parent / value) if isinstance(value, str) else value
 
 

@@ -229,9 +229,9 @@ def _join(
     consensus = options.get("consensus") or ConsensusConfig.from_mapping(
         network.config.consensus.settings()
     )
-    stage = stage.with_consensus_config(consensus)
     if not is_writer:
-        stage = stage.with_consensus_config(consensus.with_leadership(Observer()))
+        consensus = consensus.with_leadership(Observer())
+    stage = stage.with_consensus_config(consensus)
     if "snapshots" in options:
         stage = stage.with_snapshots(options["snapshots"])
     for validator in options.get("tickets", ()):

@@ -183,11 +183,10 @@ class PriorityQueue(PriorityQueueReader[P, K, V]):
         The priority stays. A ``new`` of None removes the entry.
         """
         values = self._values
-        return await self._write(
-            queue.Exchange(
-                self._keys.encode(key), values.encode(expected), values.encode_optional(new)
-            )
+        command = queue.Exchange(
+            self._keys.encode(key), values.encode(expected), values.encode_optional(new)
         )
+        return await self._write(command)
 
     async def pop_min(self) -> QueueEntry[P, K, V]:
         """Remove and return the oldest entry of the lowest priority. Raise `OutOfRange` if empty."""

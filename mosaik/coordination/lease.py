@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress
-from types import TracebackType
 from typing import Any, Final, Self
 
 from mosaik._util.loops import require_loop
@@ -162,12 +161,7 @@ class Lease:
             self.check()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         was_lost = not self._is_released and not self.is_held
         await self.release()
         if was_lost and error is None:

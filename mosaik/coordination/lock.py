@@ -13,8 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from types import TracebackType
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -169,14 +168,9 @@ class Lock:
         self._entered.append((asyncio.current_task(), lease))
         return lease
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *exception: Any) -> None:
         # A block may be left by another task than entered it, as in an `AsyncExitStack`.
         task = asyncio.current_task()
         entry = next((each for each in self._entered if each[0] is task), self._entered[0])
         self._entered.remove(entry)
-        await entry[1].__aexit__(kind, error, traceback)
+        await entry[1].__aexit__(*exception)

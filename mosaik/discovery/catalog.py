@@ -111,20 +111,16 @@ class PeerTable:
 
     def __init__(self, local: SignedPeerEntry, config: DiscoveryConfig) -> None:
         self._config: Final = config
-        self._local = local
+        self.local = local
         self._entries: dict[PeerId, SignedPeerEntry] = {}
         self._tombstones: dict[PeerId, Tombstone] = {}
         self._bytes = 0
         self._snapshot: Catalog | None = None
         self._shared = False  # a snapshot refers to `_entries`
 
-    @property
-    def local(self) -> SignedPeerEntry:
-        return self._local
-
     def snapshot(self) -> Catalog:
         if self._snapshot is None:
-            self._snapshot = Catalog(self._local, self._entries)
+            self._snapshot = Catalog(self.local, self._entries)
             self._shared = True
         return self._snapshot
 
@@ -135,7 +131,7 @@ class PeerTable:
         return self._tombstones.get(peer)
 
     def set_local(self, local: SignedPeerEntry) -> None:
-        self._local = local
+        self.local = local
         self._snapshot = None
 
     def classify(self, entry: PeerEntry, now_ms: int) -> UpsertResult:
@@ -143,11 +139,11 @@ class PeerTable:
 
         The entry is not stored, so its signature need not have been verified.
         """
-        if entry.network != self._local.entry.network:
+        if entry.network != self.local.entry.network:
             return UpsertResult.OTHER_NETWORK
         if self._is_future_dated(entry.version, now_ms):
             return UpsertResult.FUTURE
-        if entry.peer == self._local.entry.peer:
+        if entry.peer == self.local.entry.peer:
             return UpsertResult.OWN
         if self._deadline(entry) <= now_ms:
             return UpsertResult.EXPIRED
@@ -231,12 +227,12 @@ class PeerTable:
     def raws(self, peers: Iterable[PeerId] | None = None) -> list[bytes]:
         """Return the encoded entries of this node and of `peers`, or of all peers by default."""
         if peers is None:
-            return [self._local.raw, *(s.raw for s in self._entries.values())]
-        return [self._local.raw, *(self._entries[p].raw for p in peers if p in self._entries)]
+            return [self.local.raw, *(s.raw for s in self._entries.values())]
+        return [self.local.raw, *(self._entries[p].raw for p in peers if p in self._entries)]
 
     def iter_raws(self) -> Iterator[bytes]:
         """Like `raws`, but look each entry up in its turn, so that a slow reader keeps no old ones."""
-        yield self._local.raw
+        yield self.local.raw
         yield from (signed.raw for signed in map(self.get, list(self._entries)) if signed)
 
     def _has_room(self, signed: SignedPeerEntry) -> bool:

@@ -128,9 +128,8 @@ class Gossip:
         self.neighbours[link.remote] = neighbour
         link.on_frame = partial(self._on_frame, neighbour)
         link.on_close = partial(self._on_close, neighbour)
-        if (
-            self.budget.delay()
-        ):  # The catalog may have to wait, but the peer must see this node's badge.
+        if self.budget.delay():
+            # The catalog may have to wait, but the peer must see this node's badge.
             neighbour.enqueue(self._table.local.entry.peer, self._table.local.raw, urgent=True)
         neighbour.send_catalog(self._table.iter_raws())
         self._handler.neighbours_changed()
@@ -225,9 +224,7 @@ class Gossip:
 
     def _flush(self) -> None:
         updates, self._outgoing = self._outgoing, {}
-        urgent = {peer for peer in updates if self._has_badge(peer)} | {
-            self._table.local.entry.peer
-        }
+        urgent = {self._table.local.entry.peer, *filter(self._has_badge, updates)}
         for neighbour in list(self.neighbours.values()):
             for peer, (update, source) in updates.items():
                 if source is not neighbour:

@@ -155,10 +155,8 @@ class Mdns:
         with suppress(ValueError, ConfigError):
             listed = filter(None, (text.get(f"a{n}") for n in range(_MAX_ADDRESSES)))
             addresses = tuple(str(HostPort.parse(each)) for each in listed)
-            self._by_name[name] = (
-                PeerId.from_bytes(bytes.fromhex(text.get("peer") or "")),
-                addresses,
-            )
+            peer = PeerId.from_bytes(bytes.fromhex(text.get("peer") or ""))
+            self._by_name[name] = (peer, addresses)
         if len(self._by_name) > MAX_HINTS:
             del self._by_name[next(iter(self._by_name))]
         hints: dict[PeerId, tuple[str, ...]] = {}

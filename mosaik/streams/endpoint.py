@@ -278,9 +278,8 @@ class Channel(ABC):
             self._endpoint.errors += 1
             if reason != self.error:
                 # The code is in the template, so that one kind of error does not suppress another.
-                template = (
-                    f"%s has no channel to %s: %s ({code if code in list(CloseReason) else 0})"
-                )
+                kind = code if code in list(CloseReason) else 0
+                template = f"%s has no channel to %s: %s ({kind})"
                 self._endpoint.log.warning(template, self._endpoint, self.entry.label, reason)
         self.error = reason
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from datetime import datetime
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -20,8 +20,6 @@ from mosaik.tickets.pyjwt import require_pyjwt, sign_token
 from mosaik.tickets.strict_json import canonical_json
 from mosaik.tickets.token import MAX_HEADER, MAX_TOKEN, quote
 
-_TYPE: Final = "JWT"
-
 
 class _Template(msgspec.Struct, frozen=True, kw_only=True):
     """The claims of the tickets to build. Times are in seconds since 1970; None omits a claim."""
@@ -32,7 +30,7 @@ class _Template(msgspec.Struct, frozen=True, kw_only=True):
     expires_at: int | None = None
     expires_in: float | None = None
     private: dict[str, Any] = {}
-    type: str = _TYPE
+    type: str = "JWT"
 
 
 class JwtTicketBuilder:
@@ -132,12 +130,16 @@ class JwtTicketBuilder:
         name = check_text("a claim's name", name)
         if name in ("iss", "sub", "aud", "jti"):
             return self._with_text(name, value)
+        if name in ("exp", "nbf", "iat") and type(value) is not int:
+            raise ConfigError(
+                f"{name} must be a whole number of seconds, not {type(value).__name__}"
+            )
         if name == "exp":
-            return self.expires_at(_check_int("exp", value))
+            return self.expires_at(value)
         if name == "nbf":
-            return self.not_before(_check_int("nbf", value))
+            return self.not_before(value)
         if name == "iat":
-            return self.issued_at(_check_int("iat", value))
+            return self.issued_at(value)
         try:
             canonical_json(value)
         except ValueError as error:
@@ -210,12 +212,6 @@ class JwtTicketBuilder:
 
     def __repr__(self) -> str:
         return f"JwtTicketBuilder({self._key!r})"
-
-
-def _check_int(name: str, value: Any) -> int:
-    if type(value) is not int:
-        raise ConfigError(f"{name} must be a whole number of seconds, not {type(value).__name__}")
-    return value
 
 
 def _whole_seconds(name: str, when: Any) -> int:

@@ -61,7 +61,7 @@ def source_key(host: str) -> bytes:
 
 
 def check_local_address(host: str) -> None:
-    """Raise `BindError` unless this machine can dial from an IP address."""
+    """Raise `NetworkError` unless this machine can dial from an IP address."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM) as probe:

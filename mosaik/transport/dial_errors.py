@@ -44,9 +44,8 @@ def handshake_error(error: Exception) -> DialError:
     """Return the error for a TCP connection whose TLS handshake or hello failed."""
     if isinstance(error, DialError):
         return error
-    if isinstance(
-        error, TimeoutError | ConnectionAbortedError
-    ):  # asyncio reports its own handshake timeout as the latter
+    # asyncio reports its own handshake timeout as an aborted connection.
+    if isinstance(error, TimeoutError | ConnectionAbortedError):
         return DialError(
             "no answer in time (the handshake timed out; the process is stalled, or is not a mosaik node)",
             DialCause.TIMEOUT,

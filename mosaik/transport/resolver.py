@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
@@ -34,11 +35,8 @@ class Resolver:
 
     async def resolve(self, address: HostPort) -> list[str]:
         """Return up to `_MAX_HOSTS` IP addresses in the order in which to try them, or raise `OSError`."""
-        try:
+        with suppress(ValueError):  # a host name
             ip_address(address.host)
-        except ValueError:
-            pass
-        else:
             return [address.host]
         loop = asyncio.get_running_loop()
         results = await loop.run_in_executor(self._threads, _getaddrinfo, address)

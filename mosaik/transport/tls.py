@@ -282,7 +282,8 @@ class TlsTransport:
                 )
             else:
                 self._addresses = (str(HostPort(self._listen.host, port)),)
-        self._listener = Listener(listener, self._start_handshake, self._on_accept_error)
+        on_error = partial(self._quiet.warning, "cannot accept a connection: %s")
+        self._listener = Listener(listener, self._start_handshake, on_error)
 
     async def close(self) -> None:
         """Close every link and stop listening."""
@@ -303,9 +304,6 @@ class TlsTransport:
         lost = [connection.lost for connection in self._connections]
         if lost:  # bounded by `LINGER` and `SHUTDOWN_TIMEOUT`
             await asyncio.wait(lost)
-
-    def _on_accept_error(self, error: OSError) -> None:
-        self._quiet.warning("cannot accept a connection: %s", error)
 
     def _start_handshake(self, sock: socket.socket) -> None:
         try:
@@ -488,9 +486,8 @@ class TlsTransport:
         ours = Hello.fresh(self._network, protocol)
 
         def on_hello(connection: Connection, body: bytes) -> TlsLink:
-            link = self._on_acceptor_hello(connection, body, ours)
-            links.append(link)
-            return link
+            links.append(self._on_acceptor_hello(connection, body, ours))
+            return links[0]
 
         timeout = deadline - asyncio.get_running_loop().time()
         try:

@@ -53,8 +53,7 @@ class Contents(ABC):
         self.has_changed = False  # Set by a command, and cleared by the machine.
 
     @abstractmethod
-    def __len__(self) -> int:
-        """Return the number of items."""
+    def __len__(self) -> int: ...
 
     @abstractmethod
     def frozen_rows(self) -> Iterator[Any]:
