@@ -79,6 +79,8 @@ class ClientSession:
     def __init__(self, epoch: int) -> None:
         self._id = SessionId.generate(epoch, is_member=False)
         self._first_unanswered = self._next_sequence = 1
+        #: The sequence number after the batch that was sent last.
+        self._after_sent = 1
         #: The id of the call with each sequence number, from `_first_unanswered` on.
         self._calls: deque[int] = deque()
 
@@ -93,6 +95,10 @@ class ClientSession:
             calls.popleft()
         self._first_unanswered = self._next_sequence - len(calls)
 
+    def follows_gap(self, batch: Batch) -> bool:
+        """Return True if there are sequence numbers between the batch that was sent last and this one."""
+        return (batch.sequence if batch.session is self else self._next_sequence) > self._after_sent
+
     def wrap(self, batch: Batch) -> list[bytes]:
         """Return the payloads with their headers. The first attempt takes the next sequence numbers."""
         payloads = batch.payloads
@@ -100,6 +106,7 @@ class ClientSession:
             batch.session, batch.sequence = self, self._next_sequence
             self._next_sequence += len(payloads)
             self._calls.extend(range(batch.id, batch.id + len(payloads)))
+        self._after_sent = batch.sequence + len(payloads)
         if batch.key or len(payloads) == 1:
             return [
                 self._id.header(self._first_unanswered, batch.sequence, batch.key) + payloads[0]

@@ -19,6 +19,8 @@ The first command begins the session, so a client that only reads writes nothing
 
 **Order.** The replicas refuse a command while an earlier one is missing. So after a command has returned
 to the queue, no command is sent until all the others have been answered, and are back in their places.
+A command that failed without being applied leaves a gap in the numbers. The replicas pass it only when all
+earlier commands have been answered, so the later ones are not sent until then.
 
 **Urgent commands** renew leases. They are outside the session, the order and the limits, and have a third
 queue and their own frames. Repeating one is harmless, so they are retried and fail as reads do.
@@ -343,6 +345,9 @@ class Dispatcher:
         while queue and self._sent_calls < max_calls and self._sent_bytes < max_bytes:
             if (batch := self._batches.get(queue.popleft())) is None:
                 continue
+            if queue is self._commands and self._waits_at_gap(batch):
+                queue.appendleft(batch.id)
+                break
             if len(batch.payloads) > 1:
                 allowed = batch.payloads[: max_calls - self._sent_calls]
                 fitting = _count_starting(allowed, max_bytes - self._sent_bytes)
@@ -363,6 +368,10 @@ class Dispatcher:
         self._session = self._session or ClientSession(connection.welcome.session_epoch)
         self._session.acknowledge(self._batches)
         return True
+
+    def _waits_at_gap(self, batch: Batch) -> bool:
+        assert self._session is not None
+        return self._session.follows_gap(batch) and self._has_sent_command()
 
     def _request(self, batch: Batch, connection: Connection) -> Request | None:
         """Return the request for a batch, or fail the batch if it cannot be sent."""

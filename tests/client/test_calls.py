@@ -12,11 +12,20 @@ from mosaik import Machine, Rejected, command, query
 from mosaik.client import dispatcher
 from mosaik.client.calls import Batch, ClientSession
 from mosaik.config import ClientsSection
-from mosaik.errors import ConfigError, GroupError, Offline, OutcomeUnknown, ResultUnavailable
+from mosaik.errors import (
+    ConfigError,
+    GroupError,
+    Offline,
+    OutcomeUnknown,
+    PermissionDenied,
+    ResultUnavailable,
+)
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
+from mosaik.machines import KeyValue
+from mosaik.machines.key_value import Put
 from mosaik.primitives.session_header import unwrap
-from tests.client.member import member
+from tests.client.member import KEY, member
 
 
 class Echo(Machine, name="echo"):
@@ -131,3 +140,16 @@ async def test_call_from_another_thread_does_not_join_a_batch() -> None:
         ):
             pool.submit(lambda: client.execute(Echo.write("b"))).result()
         assert (await first).result == "a"
+
+
+async def test_commands_between_many_denied_ones_enter_the_log_at_most_twice() -> None:
+    credential = KEY.issue("web", role="write", prefixes=["own/"])
+    keys = [f"{'other' if number % 3 == 1 else 'own'}/{number}" for number in range(90)]
+    async with member(KeyValue()) as node, node.client(KeyValue(), key=credential) as client:
+        first = await client.execute(Put("own/first", b""))
+        calls = [client.execute(Put(key, b""), timeout=60) for key in keys]
+        outcomes: list[Any] = await asyncio.gather(*calls, return_exceptions=True)
+        assert {type(each) for each in outcomes[1::3]} == {PermissionDenied}
+        del outcomes[1::3]
+        assert [each.result - first.result for each in outcomes] == list(range(1, 61))
+        assert outcomes[-1] - first <= 2 * 60
