@@ -90,6 +90,9 @@ ATTACKS = {
     "too many calls in a frame": [
         frame(*[Request(1, Kind.CANCEL, [b""] * 512)] * 2, Request(1, Kind.WEAK_QUERY, [b""]))
     ],
+    "too many calls of different kinds": [
+        frame(Request(1, Kind.WEAK_QUERY, [b""]), Request(2, Kind.CANCEL, [b""] * 512))
+    ],
     "request without a call": [frame(Request(1, Kind.COMMAND, []))],
     "pings": [frame()] * 1001,
     "cancellations": [frame(Request(1, Kind.CANCEL, [b""]))] * 1001,

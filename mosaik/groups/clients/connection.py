@@ -113,6 +113,7 @@ _NOT_RESULTS: Final = (
 )
 
 _kind_and_version: Final = attrgetter("kind", "version")
+_payloads: Final = attrgetter("payloads")
 
 
 class ServedGroup(NamedTuple):
@@ -175,6 +176,8 @@ class ClientConnection:
         """Queue the steps for a frame of requests. An error closes the link."""
         requests = requests_codec.decode(frame)
         items = requests.items
+        if sum(map(len, map(_payloads, items))) > MAX_BATCH:
+            raise ProtocolViolation(f"a frame with more than {MAX_BATCH} calls")
         if not items or (
             items[0].kind is _CANCEL
             and all(each.kind is _CANCEL and each.id not in self._polls for each in items)
@@ -639,8 +642,6 @@ def _calls_of(requests: Iterable[Request]) -> tuple[list[int], list[bytes]]:
     for request in requests:
         ids += range(request.id, request.id + len(request.payloads))
         payloads += request.payloads
-        if len(ids) > MAX_BATCH:
-            raise ProtocolViolation(f"a frame with more than {MAX_BATCH} calls")
     return ids, payloads
 
 
