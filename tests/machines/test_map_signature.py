@@ -236,3 +236,9 @@ def test_signatures_ignore_hash_seed_and_stripped_docstrings(seed: str) -> None:
         check=True,
     )
     assert done.stdout.strip() == str(GOLDEN)
+
+
+def test_signature_ignores_the_order_of_union_members_that_share_a_recursive_record() -> None:
+    first = struct(("a", list[Link] | dict[str, Link]), rename={"a": "x"})
+    second = struct(("b", dict[str, Link] | list[Link]), rename={"b": "x"})
+    assert describe_shape(first) == describe_shape(second)

@@ -128,7 +128,7 @@ class _Describer:
 
     def describe(self, part: inspect.Type, path: str, note: str = "") -> Iterator[tuple[str, str]]:
         shapes: list[str] = []
-        members = sorted(members_of(part), key=lambda it: repr(getattr(it, "tag", None)))
+        members = sorted(members_of(part), key=_place_in_union)
         later = [it for it, since in self._marks.constants(part).items() if since > self._version]
         for member in members:
             if isinstance(member, _CONSTANTS):
@@ -172,6 +172,13 @@ class _Describer:
         # Repeating records that contain each other would take exponential time.
         if id(part) not in self._recursive:
             del self._paths[id(part)]
+
+
+def _place_in_union(member: inspect.Type) -> tuple[str, bool]:
+    """Order the members that can hold records. Without a tag, a union has at most one map and one array."""
+    if isinstance(member, Record):
+        return repr(getattr(member, "tag", None)), is_positional(member)
+    return repr(None), isinstance(member, inspect.CollectionType | inspect.TupleType)
 
 
 def _may_be_absent(part: Record, field: inspect.Field) -> bool:
