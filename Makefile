@@ -12,7 +12,7 @@ DEV_STAMP := $(VENV)/.dev-$(KEY)
 DOCS_STAMP := $(VENV)/.docs-$(KEY)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards soak clean
+.PHONY: help demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards golden soak clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -27,6 +27,7 @@ help:
 	@echo "make bench             compare the backends, and mosaik with etcd and PySyncObj"
 	@echo "make simulate          run the deterministic simulator; ARGS=--help lists its options"
 	@echo "make cards             run the conformance kit on every backend"
+	@echo "make golden            record the golden files of the formats and the public names"
 	@echo "make soak PART=...     run a long, resumable campaign; without PART, list them"
 	@echo "make clean             remove the virtual environment and all caches"
 
@@ -82,6 +83,10 @@ simulate: $(DEV_STAMP)
 # Options: make cards ARGS="--backend sqlite --write"
 cards: $(DEV_STAMP)
 	@$(BIN)/python -m tests.cards $(ARGS)
+
+# It needs PostgreSQL and MariaDB, as the tests find them.
+golden: $(DEV_STAMP)
+	@$(BIN)/python -m tests.golden.record
 
 soak: $(DEV_STAMP)
 	@$(BIN)/python -m tests.soak $(PART) $(FROM)

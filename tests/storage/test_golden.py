@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gzip
 import shutil
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -10,33 +12,41 @@ import msgspec
 import pytest
 
 from mosaik.errors import StorageMismatch
+from mosaik.primitives.encryption import using_keys
 from mosaik.storage import list_backends, open_storage
 from mosaik.storage.store.format import metadata
-from tests.storage.golden.make import BACKENDS, PEER, Expected, read_all
+from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
+from tests.storage.golden.make import (
+    BACKENDS,
+    CURRENT,
+    KEYS,
+    PEER,
+    Expected,
+    place_on_server,
+    read_all,
+)
 from tests.storage.support import entries
 from tests.storage.support import identity as log_identity
 
-GOLDEN = Path(__file__).with_name("golden") / f"format-{metadata.FORMAT}"
 PROBLEMS = {backend.scheme: backend.problem for backend in list_backends()}
 
 
-def read_expected() -> list[Expected]:
-    return msgspec.json.decode((GOLDEN / "expected.json").read_bytes(), type=list[Expected])
+@pytest.fixture(params=["plain", "encrypted"])
+def golden(request: pytest.FixtureRequest) -> Iterator[Path]:
+    """The directory of the golden stores, with their key in use if they are encrypted."""
+    is_encrypted = request.param == "encrypted"
+    with using_keys(KEYS if is_encrypted else ()):
+        yield CURRENT / "encrypted" if is_encrypted else CURRENT
 
 
-@pytest.mark.parametrize("backend", BACKENDS)
-def test_golden_store_opens_with_expected_contents(backend: str, tmp_path: Path) -> None:
-    if problem := PROBLEMS.get(backend, "not registered"):
-        pytest.skip(problem)
-    shutil.copytree(GOLDEN, tmp_path, dirs_exist_ok=True)
+def assert_expected_contents(golden: Path, url: str, data_dir: Path | None = None) -> None:
+    expected = msgspec.json.decode((golden / "expected.json").read_bytes(), type=list[Expected])
     for _ in range(2):  # First as committed, then as this version has left it.
-        store = open_storage(backend, peer=PEER, data_dir=tmp_path)
-        identities = sorted(store.logs(), key=lambda each: each.group)
-        found = [read_all(store.log(identity), identity) for identity in identities]
-        for identity in identities:
-            store.verify(store.log(identity))
-        store.close()
-        expected = read_expected()
+        with closing(open_storage(url, peer=PEER, data_dir=data_dir)) as store:
+            identities = sorted(store.logs(), key=lambda each: each.group)
+            found = [read_all(store.log(identity), identity) for identity in identities]
+            for identity in identities:
+                store.verify(store.log(identity))
         assert all(len(each.hard_state.store) == 16 for each in found)
         for index, each in enumerate(expected):
             if not each.hard_state.store:
@@ -45,6 +55,25 @@ def test_golden_store_opens_with_expected_contents(backend: str, tmp_path: Path)
                 hard_state = msgspec.structs.replace(each.hard_state, store=store_id)
                 expected[index] = msgspec.structs.replace(each, hard_state=hard_state)
         assert found == expected
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_golden_store_opens_with_expected_contents(
+    backend: str, golden: Path, tmp_path: Path
+) -> None:
+    if problem := PROBLEMS.get(backend, "not registered"):
+        pytest.skip(problem)
+    shutil.copytree(golden, tmp_path, dirs_exist_ok=True)
+    assert_expected_contents(golden, backend, tmp_path)
+
+
+@pytest.mark.parametrize("name", KINDS)
+def test_golden_rows_on_a_server_open_with_expected_contents(name: str, golden: Path) -> None:
+    statements = gzip.decompress((golden / f"{name}.sql.gz").read_bytes()).decode().split(";\n")
+    with closing(ServerUnderTest(KINDS[name], *find_or_skip(KINDS[name]))) as server:
+        for statement in statements:
+            server.execute(statement)
+        assert_expected_contents(golden, place_on_server(server))
 
 
 def test_store_of_an_older_format_is_refused_and_left_untouched(

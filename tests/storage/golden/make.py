@@ -1,19 +1,21 @@
-"""Create the golden stores of the current format: ``python -m tests.storage.golden.make DIRECTORY``.
+"""Records the golden stores of the current format. ``make golden`` runs it.
 
-A golden store is created once, when its format is new. Every later version must open it and read
-the same contents, which ``expected.json`` lists. Run this only for a new format, with a new
-directory next to this file. Never regenerate the stores of a released format.
+Every later version must open them and read the same contents, which ``expected.json`` lists. The
+store of a database server is recorded as the statements that create its tables and rows.
 """
 
 from __future__ import annotations
 
-import sys
+import gzip
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+from sqlalchemy.schema import CreateTable
 
+from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import Digest
@@ -27,9 +29,14 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, LogIdentity, Store, open_storage
+from mosaik.storage.backends.sql import schema
+from mosaik.storage.store.format.metadata import FORMAT
+from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
 
-__all__ = ["BACKENDS", "Expected", "fill", "place_of", "read_all"]
+__all__ = ["BACKENDS", "CURRENT", "KEYS", "Expected", "place_on_server", "read_all", "record"]
 
+CURRENT: Final = Path(__file__).with_name(f"format-{FORMAT}")
+KEYS: Final = (EncryptionKey(bytes(range(32))),)
 BACKENDS: Final = ("sqlite", "lmdb", "rocksdb")
 PEER: Final = bytes(range(32))
 OTHERS: Final = (b"\x77" * 32, b"\x99" * 32)
@@ -51,7 +58,7 @@ class Expected(msgspec.Struct, frozen=True):
     entries: tuple[str, ...]
 
 
-def fill(store: Store) -> None:
+def fill(store: Store, largest: int) -> None:
     """Write two logs with runs and single entries, every kind of entry and every field of a batch."""
     replicas = [
         Replica(peer, store_id, 0) for peer, store_id in zip((PEER, *OTHERS), STORES, strict=True)
@@ -59,7 +66,7 @@ def fill(store: Store) -> None:
     initial_config = Configuration(tuple(Member(replica, Role.VOTER) for replica in replicas))
     _fill_first(store, replicas, initial_config)
     second = store.log(_identity("second", {}))
-    run = _sealed([(EntryKind.COMMAND, 1, b"a" * size) for size in (1, 70_000, 0)])
+    run = _sealed([(EntryKind.COMMAND, 1, b"a" * size) for size in (1, largest, 0)])
     second.append(run)
     second.write(WriteBatch(truncate_from=3, entries=_sealed([(EntryKind.NOOP, 4, b"")], run[1])))
 
@@ -130,35 +137,66 @@ def read_all(log: GroupLog[Any], identity: LogIdentity) -> Expected:
     )
 
 
-def place_of(backend: str, directory: Path) -> Path:
-    """Return the path of a backend's golden store."""
-    return directory / (f"{backend}.db" if backend == "sqlite" else backend)
+def place_on_server(server: ServerUnderTest) -> str:
+    """Return the URL of the golden store on a database server."""
+    return f"{server.base}&store=golden"
 
 
-def _main(directory: Path) -> None:
-    directory.mkdir(parents=True)
-    for backend in BACKENDS:
-        store = open_storage(backend, peer=PEER, data_dir=directory)
-        fill(store)
-        store.close()
+def _dump(server: ServerUnderTest) -> str:
+    """Return the statements that create a server's tables with their rows, separated by semicolons."""
+    is_postgres = server.kind.name == "postgres"
+
+    def literal(value: object) -> str:
+        if isinstance(value, bytes | memoryview):
+            return f"'\\x{value.hex()}'" if is_postgres else f"x'{value.hex()}'"
+        return repr(value)
+
+    with server._outer.connect() as connection:
+        tables = [*schema.metadata.sorted_tables, schema.version_table(connection)]
+        statements = [str(CreateTable(table).compile(connection)).strip() for table in tables]
+    for table in tables:
+        rows = server.execute(f"SELECT * FROM {table.name} ORDER BY 1")
+        values = (", ".join(map(literal, row)) for row in rows)
+        statements += (f"INSERT INTO {table.name} VALUES ({each})" for each in values)
+    return ";\n".join(statements)
+
+
+def _record_expected(path: Path, largest: int) -> None:
     found: list[Expected] = []
-    store = open_storage("memory", peer=PEER)
-    fill(store)
-    for identity in sorted(store.logs(), key=lambda each: each.group):
-        expected = read_all(store.log(identity), identity)
-        if expected.identity.group.startswith(b"second"):
-            # This log keeps the random store id that it was created with, which differs by backend.
-            hard_state = msgspec.structs.replace(expected.hard_state, store=b"")
-            expected = msgspec.structs.replace(expected, hard_state=hard_state)
-        found.append(expected)
-    store.close()
-    text = msgspec.json.format(msgspec.json.encode(found))
-    (directory / "expected.json").write_bytes(text + b"\n")
+    with closing(open_storage("memory", peer=PEER)) as store:
+        fill(store, largest)
+        for identity in sorted(store.logs(), key=lambda each: each.group):
+            expected = read_all(store.log(identity), identity)
+            if expected.identity.group.startswith(b"second"):
+                # This log keeps the random store id that it was created with, which differs by backend.
+                hard_state = msgspec.structs.replace(expected.hard_state, store=b"")
+                expected = msgspec.structs.replace(expected, hard_state=hard_state)
+            found.append(expected)
+    path.write_bytes(msgspec.json.format(msgspec.json.encode(found)) + b"\n")
+
+
+def _record_stores(directory: Path, largest: int) -> None:
+    for backend in BACKENDS:
+        with closing(open_storage(backend, peer=PEER, data_dir=directory)) as store:
+            fill(store, largest)
+    for name, kind in KINDS.items():
+        with closing(ServerUnderTest(kind, *find(kind))) as server:
+            with closing(open_storage(place_on_server(server), peer=PEER)) as store:
+                fill(store, largest)
+            (directory / f"{name}.sql.gz").write_bytes(
+                gzip.compress(_dump(server).encode(), mtime=0)
+            )
+
+
+def record(directory: Path) -> None:
+    """Create the stores of every durable backend in a new directory, and encrypted ones below it."""
+    # An entry that is larger than a segment would not compress once it is encrypted.
+    for place, keys, largest in ((directory, (), 70_000), (directory / "encrypted", KEYS, 700)):
+        place.mkdir()
+        _record_expected(place / "expected.json", largest)
+        with using_keys(keys):
+            _record_stores(place, largest)
     for path in directory.rglob("*"):
         # Lock files are recreated on demand, and RocksDB's LOG files are only diagnostics.
         if path.is_file() and (path.name in _LEFT_OUT or path.name.startswith("LOG")):
             path.unlink()
-
-
-if __name__ == "__main__":
-    _main(Path(sys.argv[1]).absolute())

@@ -1,0 +1,96 @@
+"""Samples of every MessagePack message and record, on the wire and on disk.
+
+The codecs are found by a search of the library, and their samples are derived from their types. A new
+codec, message or alternative therefore has no recorded sample until one is recorded.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+from collections.abc import Iterator
+from enum import Enum
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+import msgspec
+
+import mosaik
+from mosaik.collections.replica import queue, table, vector
+from mosaik.groups.status import GroupReport, SnapshotReport
+from mosaik.machines import Counter, KeyValue, Map
+from mosaik.machines.values import classes
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.storage.store.format.metadata import RecordCodec
+from tests.fuzz.examples import encodings
+
+__all__ = ["codecs", "library_modules", "list_samples", "show"]
+
+_MACHINES: Final = (Counter(), KeyValue(), Map(str, int))
+
+
+@cache
+def library_modules() -> list[ModuleType]:
+    """Import and return the modules that may define a format."""
+    names = (each.name for each in pkgutil.walk_packages(mosaik.__path__, "mosaik."))
+    left_out = ("mosaik.__main__", "mosaik.migrations", "mosaik.pytest_plugin", "mosaik.testing")
+    return [import_module(name) for name in sorted(names) if not name.startswith(left_out)]
+
+
+@cache
+def codecs() -> dict[str, Codec[Any]]:
+    """Return each codec that a module defines, and those that the library builds on demand."""
+    found: dict[str, Codec[Any]] = {}
+    for module in library_modules():
+        source = Path(str(module.__file__)).read_text()
+        for name, value in vars(module).items():
+            codec = getattr(value, "_codec", None) if _is_record_codec(value) else value
+            is_defined_here = f"\n{name}:" in source or f"\n{name} =" in source
+            if isinstance(codec, Codec) and is_defined_here:
+                found[f"{module.__name__.removeprefix('mosaik.')}.{name}"] = codec
+    for machine in _MACHINES:
+        for part in ("command", "query"):
+            found[f"{type(machine).__name__}.{part}"] = Codec(getattr(machine, f"{part}_type"))
+    found["KeyValue.result"] = Codec(KeyValue().result_type)
+    found["class in a value"] = Codec(classes.Header)
+    found["operator.status"] = Codec(GroupReport)
+    found["operator.snapshot"] = Codec(SnapshotReport)
+    for module in (queue, table, vector):
+        for name, value in vars(module).items():
+            if getattr(value, "__module__", "") == module.__name__ and "command_type" in vars(
+                value
+            ):
+                found[f"collections.{name}.command"] = Codec(value.command_type)
+    return found
+
+
+def _is_record_codec(value: object) -> bool:
+    return isinstance(value, RecordCodec)
+
+
+def show(value: Any) -> str:
+    """Describe a decoded value with the names of its classes and fields, alike on every Python."""
+    if isinstance(value, Enum):
+        return str(value.name)
+    if isinstance(value, bytes):
+        return f"bytes[{len(value)}]"
+    kind = type(value).__name__
+    if names := getattr(value, "__struct_fields__", None) or getattr(value, "_fields", None):
+        return f"{kind}({', '.join(f'{name}={show(getattr(value, name))}' for name in names)})"
+    if isinstance(value, msgspec.Raw):
+        return "raw"
+    if kind == "dict":
+        return show(list(value.items()))
+    if kind in {"list", "tuple", "set", "frozenset"}:
+        return f"[{', '.join(map(show, value))}]"
+    return repr(value)
+
+
+def list_samples() -> Iterator[str]:
+    """Yield a heading for each codec, and for each of its samples the bytes and their meaning."""
+    for name, codec in sorted(codecs().items()):
+        yield f"# {name}"
+        for encoded in dict.fromkeys(codec.encode(codec.decode(each)) for each in encodings(codec)):
+            yield f"{encoded.hex()} {show(codec.decode(encoded))}"

@@ -1,0 +1,169 @@
+"""The files of a real node: its keys, its data directory with snapshots, and a backup.
+
+Each group has state in a snapshot, and more in the log after it. So reading it back covers the
+commands, the sessions and the snapshot of each kind of machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from mosaik import (
+    Client,
+    ConsensusConfig,
+    EncryptionKey,
+    Group,
+    GroupKey,
+    Machine,
+    Network,
+    SnapshotPolicy,
+    command,
+    query,
+)
+from mosaik.collections import Dict, OpenOptions, PriorityQueue, Vec
+from mosaik.coordination import KV, watch
+from mosaik.errors import CommandFailed
+from mosaik.groups.credential import Credential
+from mosaik.machines import KeyValue
+from mosaik.machines.key_value import Acquire, GetLock, Put
+
+__all__ = ["VARIANTS", "Shop", "check_node", "record_node", "write_keys"]
+
+VARIANTS: Final = ("plain", "encrypted")
+_ALONE: Final = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
+#: Without the entries before it, a node cannot do without a snapshot that it fails to read.
+_PRUNING: Final = SnapshotPolicy(keep=1)
+_CENTURY: Final = 100 * 365 * 86400
+_STAGES: Final = ("in the snapshot", "in the log")
+
+
+@dataclass(frozen=True)
+class Order:
+    item: str
+    price: Decimal = Decimal("1.50")
+    placed: datetime = datetime(2026, 1, 2, tzinfo=UTC)
+    tags: frozenset[str] = frozenset({"a", "b"})
+
+
+class Shop(Machine, name="shop"):
+    orders: list[Order] = []
+
+    @command
+    def place(self, order: Order) -> int:
+        self.orders.append(order)
+        self.emit("orders", order.item)
+        self.schedule(Shop.fail(), after=_CENTURY, key=order.item)
+        return len(self.orders)
+
+    @command
+    def fail(self) -> None:
+        self.orders.clear()
+        raise ZeroDivisionError
+
+    @query
+    def all_orders(self) -> list[Order]:
+        return self.orders
+
+
+class _Node(NamedTuple):
+    network: Network
+    store: Group[Any, Any, Any]
+    shop: Group[Any, Any, Any]
+    table: Any
+    vector: Any
+    queue: Any
+
+    @property
+    def groups(self) -> list[Group[Any, Any, Any]]:
+        return [self.store, self.shop, self.table.group, self.vector.group, self.queue.group]
+
+
+def write_keys(directory: Path) -> None:
+    """Write the key files that the nodes use. The group key is in the middle of a rotation."""
+    directory.mkdir()
+    key = GroupKey.from_secret(bytes(range(32))).successor()
+    key.write_file(directory / "group.key")
+    key.issue("ann", role="write", prefixes=["ann/"]).write_file(directory / "ann.credential")
+    EncryptionKey(bytes(range(32, 64))).write_file(directory / "encryption.key")
+
+
+@asynccontextmanager
+async def _running(keys: Path, data_dir: Path, variant: str) -> AsyncGenerator[_Node]:
+    key = GroupKey.from_file(keys / "group.key")
+    encryption = (
+        EncryptionKey.from_file(keys / "encryption.key") if variant == "encrypted" else None
+    )
+    async with Network("golden", data_dir=data_dir, encryption_key=encryption) as network:
+
+        def join(key: GroupKey, machine: Any) -> Group[Any, Any, Any]:
+            builder = network.groups().with_key(key).with_consensus_config(_ALONE)
+            builder = builder.with_snapshots(_PRUNING)
+            return builder.with_state_machine(machine).with_log_storage("sqlite").join()
+
+        options: OpenOptions = {
+            "key": key,
+            "storage": "sqlite",
+            "consensus": _ALONE,
+            "snapshots": _PRUNING,
+        }
+        node = _Node(
+            network,
+            join(key, KeyValue()),
+            join(key.derive("shop"), Shop()),
+            Dict.writer(network, "table", str, int, **options),
+            Vec.writer(network, "vector", str, **options),
+            PriorityQueue.writer(network, "queue", int, str, str, **options),
+        )
+        await asyncio.gather(*(group.when().online() for group in node.groups))
+        yield node
+
+
+def _client(node: _Node, keys: Path) -> Client[Any, Any, Any]:
+    credential = Credential.from_file(keys / "ann.credential")
+    return Client(
+        "golden", bootstrap=node.network.addresses, key=credential, machine=KeyValue(), timeout=60
+    )
+
+
+async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
+    """Create a node's data directory, and return the ids of its groups."""
+    async with _running(keys, data_dir, variant) as node, _client(node, keys) as client:
+        for number, stage in enumerate(_STAGES):
+            await client.execute(Put(f"ann/{stage}", b"value"), idempotency_key=stage)
+            await KV(node.store).put(f"leased {stage}", b"", ttl=_CENTURY)
+            await node.store.execute(Acquire("lock", _CENTURY, stage.encode()))
+            await node.shop.execute(Shop.place(Order(stage)), idempotency_key=stage)
+            with suppress(CommandFailed):
+                await node.shop.execute(Shop.fail())
+            await node.table.insert(stage, number)
+            await node.vector.push_back(stage)
+            await node.queue.insert(number, stage, "value")
+            if stage == "in the snapshot":
+                for group in node.groups:
+                    await group.snapshot()
+        return [group.id.hex() for group in node.groups]
+
+
+async def check_node(keys: Path, data_dir: Path, variant: str, *, is_new_cluster: bool) -> None:
+    """Start a node, and assert that it has everything that `record_node` wrote."""
+    async with _running(keys, data_dir, variant) as node, _client(node, keys) as client:
+        assert [item.key async for item in KV(client).items("ann/")] == sorted(
+            f"ann/{stage}" for stage in _STAGES
+        )
+        assert await node.shop.query(Shop.all_orders()) == [Order(stage) for stage in _STAGES]
+        assert dict(node.table) == {stage: number for number, stage in enumerate(_STAGES)}
+        assert list(node.vector) == [entry.key for entry in node.queue] == list(_STAGES)
+        if not is_new_cluster:  # A new cluster ends the leases and the watches.
+            assert await KV(node.store).count("leased") == len(_STAGES)
+            lock = await node.store.query(GetLock("lock"))
+            assert lock.holder is not None
+            assert lock.holder.value == _STAGES[0].encode()
+            events = watch(node.shop, "orders", type=str, since=0)
+            assert [(await anext(events)).value for _ in _STAGES] == list(_STAGES)

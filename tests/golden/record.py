@@ -1,0 +1,82 @@
+"""Record every golden file from the current code: ``make golden``.
+
+The listings come out the same on each run. Stores, snapshots and backups contain random ids and salts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shutil
+import tarfile
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import chdir
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import time_machine
+
+from mosaik.cli import main as mosaik
+from tests.golden import RECORDED
+from tests.golden.frames import list_frames
+from tests.golden.interface import list_commands, list_names
+from tests.golden.messages import list_samples
+from tests.golden.nodes import VARIANTS, record_node, write_keys
+from tests.storage.golden import make as stores
+
+__all__ = ["LISTINGS", "encryption_options"]
+
+LISTINGS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
+    "names.txt": list_names,
+    "commands.txt": list_commands,
+    "messages.txt": list_samples,
+    "frames.txt": list_frames,
+}
+#: The nodes run in the past, so that no test depends on how recently they were recorded.
+_TIME: Final = datetime(2025, 1, 1, tzinfo=UTC)
+
+
+def encryption_options(variant: str) -> list[str]:
+    """Return the options with which a command opens a node's files, from the directory above them."""
+    return ["--encryption-key-file", "keys/encryption.key"] if variant == "encrypted" else []
+
+
+def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    member.uid = member.gid = member.mtime = 0
+    member.uname = member.gname = ""
+    return member
+
+
+def _record_nodes(archive: Path) -> None:
+    """Record them as an archive, which keeps the modes of the key files and is small."""
+    with TemporaryDirectory() as directory, chdir(directory), time_machine.travel(_TIME):
+        write_keys(Path("keys"))
+        for variant in VARIANTS:
+            groups = asyncio.run(record_node(Path("keys"), Path(variant), variant))
+            Path("groups").write_text("\n".join(groups))
+            command = ["log", "backup", "sqlite", f"{variant}.backup", "--data-dir", variant]
+            assert mosaik([*command, *encryption_options(variant)]) == 0
+        with tarfile.open(archive, "w:xz") as file:
+            for name in sorted(os.listdir()):
+                file.add(name, filter=_without_owner)
+
+
+def main() -> None:
+    """Replace the golden files of the current formats."""
+    logging.disable()  # The nodes log their commands that fail on purpose.
+    RECORDED.mkdir(exist_ok=True)
+    for name, lines in LISTINGS.items():
+        (RECORDED / name).write_text("".join(f"{line}\n" for line in lines()))
+    _record_nodes(RECORDED / "nodes.tar.xz")
+    # A store records its path, which must not be that of this clone.
+    with TemporaryDirectory() as directory:
+        stores.record(recorded := Path(directory, "stores"))
+        shutil.rmtree(stores.CURRENT, ignore_errors=True)
+        shutil.copytree(recorded, stores.CURRENT)
+
+
+if __name__ == "__main__":
+    main()
