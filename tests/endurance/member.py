@@ -14,6 +14,7 @@ import asyncio
 import signal
 import time
 from collections import Counter
+from collections.abc import Coroutine
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -131,7 +132,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
         keys = network.groups().with_key(key).with_state_machine(machine).join()
         builder = network.groups().with_key(key.derive(LEDGER))
         ledger = builder.with_state_machine(create_machine(config.group.machine)).join()
-        duties = [
+        duties: list[Coroutine[Any, Any, Any]] = [
             stop.wait(),
             _watch(keys, report),
             _watch(ledger, report_of_ledger),

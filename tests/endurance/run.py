@@ -129,13 +129,12 @@ class Run:
     async def _wait_for_recovery(self) -> None:
         """Wait until each member serves, and has received a new item from every member's stream."""
         cluster, now = self._cluster, time.monotonic()
-        for node in cluster:
-            await until(
-                lambda node=node: (
-                    sum(at > now for at in _progress(node)["heard"].values()) == len(cluster.nodes)
-                ),
-                f"{node.name} hears every producer",
-            )
+
+        def hears_all(node: ClusterNode) -> bool:
+            heard = [at for at in _progress(node)["heard"].values() if at > now]
+            return len(heard) == len(cluster.nodes)
+
+        await until(lambda: all(map(hears_all, cluster)), "every member hears every producer")
         await cluster.wait_online(timeout=TIMEOUT)
 
     async def _choose_victim(self, among: tuple[ClusterNode, ...]) -> tuple[ClusterNode, str]:
