@@ -160,7 +160,8 @@ class Workload:
     def _choose_command(self, key: str) -> object:
         draw, item = self._rng.random(), self._mirrors[0].items.get(key)
         if draw < 0.4:
-            return KeyValueModel.compare_and_swap(key, item and item.value, next(self._values))
+            expected = None if item is None else item.value
+            return KeyValueModel.compare_and_swap(key, expected, next(self._values))
         return Put(key, next(self._values)) if draw < 0.9 else Delete(key)
 
     async def _read(self, site: Site) -> None:

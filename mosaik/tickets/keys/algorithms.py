@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
@@ -263,8 +264,13 @@ class EdDsaSigningKey(PrivateKey[EdDsa]):
 
 K = TypeVar("K", bound=Key)
 
-_VERIFYING: Final = (Es256, Es384, Es512, EdDsa)
-_SIGNING: Final = (Es256SigningKey, Es384SigningKey, Es512SigningKey, EdDsaSigningKey)
+_VERIFYING: Final[Sequence[type[VerifyingKey]]] = (Es256, Es384, Es512, EdDsa)
+_SIGNING: Final[Sequence[type[SigningKey]]] = (
+    Es256SigningKey,
+    Es384SigningKey,
+    Es512SigningKey,
+    EdDsaSigningKey,
+)
 
 
 def load_verifying_key(path: str | Path, *, allow_group_access: bool | None = None) -> VerifyingKey:
@@ -294,7 +300,7 @@ def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None
     return _load(path, _SIGNING, allow_group_access)
 
 
-def _load(path: str | Path, classes: tuple[type[K], ...], allow_group_access: bool | None) -> K:
+def _load(path: str | Path, classes: Sequence[type[K]], allow_group_access: bool | None) -> K:
     file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
     name = f"the {FILE_KIND} file {path}"
     _, curve, is_secret = parse_pem(name, file.content)
