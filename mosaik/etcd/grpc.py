@@ -47,6 +47,8 @@ _PREFIX: Final = 5
 _FRAME: Final = struct.Struct(">IBI")
 _DATA, _HEADERS = 0, 1
 _END_STREAM, _END_HEADERS = 1, 4
+#: The update of the dynamic table's size to 0 (RFC 7541 §6.3).
+_EMPTY_TABLE: Final = b"\x20"
 
 _BY_PATH: Final = {method.path.encode(): method for method in METHODS.values()}
 _Headers = tuple[tuple[bytes, bytes], ...]
@@ -66,7 +68,9 @@ class _Encoder(hpack.Encoder):
     """Encodes headers without the dynamic table, so that the result can be cached."""
 
     def encode(self, headers: Any, huffman: bool = True) -> bytes:
-        resize = super().encode(()) if self.header_table.resized else b""
+        # hpack 4.2 forgets its update if a size is set twice. A size of 0 is within every limit.
+        resize = _EMPTY_TABLE if self.table_size_changes else b""
+        self.table_size_changes.clear()
         return resize + _encode_headers(tuple(headers))
 
 

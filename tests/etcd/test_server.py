@@ -184,6 +184,15 @@ async def test_small_replies_use_the_window_of_the_connection_and_leave_no_strea
     assert [each for each in served.streams.values() if each.open] == [served.streams[1]]
 
 
+async def test_reply_is_decodable_after_the_same_table_size_is_set_twice(
+    client: GrpcClient,
+) -> None:
+    for size in (4000, 100, 100):
+        client.h2.update_settings({SettingCodes.HEADER_TABLE_SIZE: size})
+    await client.call("Put", key=b"k", value=b"v")
+    assert (await client.call("Range", key=b"k")).kvs[0].value == b"v"
+
+
 async def test_small_reply_waits_for_the_window_of_its_stream(client: GrpcClient) -> None:
     await client.call("Put", key=b"k", value=bytes(1000))
     client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 100})
