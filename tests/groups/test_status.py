@@ -50,8 +50,10 @@ async def test_follower_reports_progress_address_and_version_of_every_member(wor
     replicas = await three(world)
     follower = replicas[1][2]
     index = int(await follower.execute(ONE))
-    report = await report_with(
-        follower, lambda each: [m.applied for m in each.members] == [index] * 3
+    # The leader may count the last acknowledgement only with its next heartbeat.
+    await report_with(
+        follower,
+        lambda each: [(m.applied, m.match_index) for m in each.members] == [(index, index)] * 3,
     )
     report = await follower.inspect()
     assert (report.has_quorum, report.problems) == (True, ())
