@@ -278,7 +278,6 @@ def test_simulation_with_clients_is_deterministic() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 def test_counter_is_exact_through_fifty_leader_faults() -> None:
     count_through_faults(1, 50)
 

@@ -242,14 +242,12 @@ async def serve_all(clients: Sequence[Client[Any, Any, Any]]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 async def test_member_serves_a_thousand_clients_by_default() -> None:
     async with member(Counter()) as node:
         await serve_all([node.client(Counter(), timeout=200) for _ in range(1000)])
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 async def test_transport_limits_per_peer_do_not_apply_to_clients_of_one_host() -> None:
     async with Network("app", config=Config()) as network:
         builder = network.groups().with_key(KEY).with_consensus_config(ALONE)

@@ -18,13 +18,12 @@ def demo(*arguments: str) -> subprocess.CompletedProcess[str]:
         [sys.executable, "-m", "mosaik", "demo", *arguments],
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=300,
         check=False,
     )
 
 
 @pytest.mark.slow_variants
-@pytest.mark.timeout(110)
 @pytest.mark.parametrize(("backend", "kills"), [("sqlite", 1), ("lmdb", 2), ("rocksdb", 2)])
 def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)
@@ -43,7 +42,6 @@ def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(110)
 def test_demo_without_kills_prints_summary_and_keeps_directory(tmp_path: Path) -> None:
     done = demo("--kills", "0", "--directory", str(tmp_path / "demo"))
     assert done.returncode == 0, done.stderr

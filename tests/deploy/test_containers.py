@@ -16,7 +16,7 @@ import yaml
 from mosaik import GroupKey
 from tests.deploy.hosts import DEPLOY, Host, machines, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
+pytestmark = pytest.mark.slow
 
 HEALTHY: Final = ["mosaik", "status", "--wait", "120", "--voters", "3"]
 

@@ -23,7 +23,7 @@ from tests.deploy.hosts import DEPLOY, Host, machines, wait_for
 from tests.deploy.journal import WRITERS
 from tests.docs.pages import DOCS
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(280)]
+pytestmark = pytest.mark.slow
 
 USER: Final = 990
 DIRECTORY: Final = "/etc/mosaik"

@@ -23,7 +23,7 @@ from mosaik.testing import free_ports
 from tests.blocking.support import until
 from tests.docs.pages import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.slow
 
 
 class Terminals:

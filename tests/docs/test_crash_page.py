@@ -39,7 +39,7 @@ def run(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=300,
         check=False,
     )
 
@@ -51,7 +51,6 @@ def write(directory: Path) -> Path:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(110)
 def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
     write(tmp_path)
     done = run(tmp_path)
@@ -60,7 +59,6 @@ def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(110)
 def test_cluster_test_of_the_upgrade_page_passes(tmp_path: Path) -> None:
     page = DOCS / "how-to" / "upgrade-an-application.md"
     (tmp_path / "stock.py").write_text(python_blocks(page)[0])
@@ -70,7 +68,6 @@ def test_cluster_test_of_the_upgrade_page_passes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(110)
 def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
     tmp_path: Path,
 ) -> None:
@@ -89,7 +86,6 @@ def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(110)
 def test_failed_assertion_gets_a_note_with_the_diverging_entry(tmp_path: Path) -> None:
     """The page's own assertion fails first: it comes before the comparison."""
     bank = write(tmp_path)

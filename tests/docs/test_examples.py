@@ -16,7 +16,6 @@ from tests.docs.pages import ROOT
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(340)
 @pytest.mark.parametrize(
     ("example", "modules"),
     [

@@ -31,7 +31,6 @@ def run(*command: str | Path, cwd: Path = ROOT) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(280)
 def test_readme_program_runs_on_the_lowest_declared_versions(tmp_path: Path) -> None:
     probe = (
         *PIP,

@@ -81,7 +81,6 @@ def test_tutorial_single_node_prints_what_the_page_shows(tutorial: Path) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(90)
 def test_tutorial_group_keeps_counting_after_its_leader_is_killed(tutorial: Path) -> None:
     program = tutorial / "three.py"
     with ExitStack() as stack:

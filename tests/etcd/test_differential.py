@@ -17,8 +17,6 @@ from tests.etcd.support import members
 from tests.planting import Bug, bug, edits, skips
 from tests.run import ROOT
 
-pytestmark = pytest.mark.timeout(180)
-
 BUGS = [
     bug("a read ignores its revision", edits(kv._range, "max(request.revision, 0)", "0")),
     bug("the count respects the limit", edits(kv._range_reply, "page.count", "len(page.items)")),

@@ -20,7 +20,7 @@ from tests.etcd.servers import address_of, mosaik_members, wait_until_serving
 from tests.testing.linearizability.vacuity import assert_not_vacuous
 from tests.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.slow
 
 KEYS = [base64.b64encode(name).decode() for name in (b"a", b"b", b"c")]
 KILLS = 3

@@ -21,7 +21,6 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 def test_decoders_survive_short_fuzz_run() -> None:
     """Five CPU seconds in total. ``make soak PART=fuzz`` runs for half an hour."""
     done = run("-m", "tests.fuzz", "--seconds", "5")

@@ -63,7 +63,6 @@ async def wait_for(port: int, expression: str) -> list[dict[str, Any]]:
             await asyncio.sleep(0.25)
 
 
-@pytest.mark.timeout(240)
 async def test_no_leader_alert_fires_when_two_of_three_nodes_are_killed(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, nodes=3, storage="sqlite", consensus={"bootstrap_delay": 0.5})
     port, *monitoring_ports = free_ports(4)

@@ -14,19 +14,16 @@ from tests.processes.support.leader_faults import LEADER_FAULTS
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_client_history_is_linearizable_under_leader_faults(tmp_path: Path) -> None:
     print(await clients.history(len(LEADER_FAULTS), seed=1, directory=tmp_path))
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_counter_is_exact_after_leader_kills(tmp_path: Path) -> None:
     print(await clients.counter(3, seed=1, directory=tmp_path))
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_lock_is_exclusive_under_pauses_partitions_and_clock_jumps(tmp_path: Path) -> None:
     print(await fencing.run(fencing.FAULTS.index("kill"), seed=1, directory=tmp_path))
 

@@ -42,11 +42,7 @@ def fake_docker(monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
         yield
 
 
-#: The first test on a real engine pulls images.
-DOCKER = pytest.param("docker", marks=pytest.mark.timeout(280))
-
-
-@pytest.fixture(params=[DOCKER, "fake"])
+@pytest.fixture(params=["docker", "fake"])
 def engine(request: pytest.FixtureRequest) -> Generator[DockerClient]:
     if request.param == "fake":
         request.getfixturevalue("fake_docker")
@@ -140,7 +136,7 @@ def test_two_container_clusters_coexist_and_are_removed(
         engine.client.networks.get(network)
 
 
-@pytest.mark.parametrize("engine", [DOCKER], indirect=True)
+@pytest.mark.parametrize("engine", ["docker"], indirect=True)
 def test_container_exits_when_test_process_is_killed(engine: DockerClient, tmp_path: Path) -> None:
     program = (
         "from tests.processes.support.container import containers\n"

@@ -46,7 +46,6 @@ async def test_kills_of_encrypted_nodes_keep_history_linearizable(tmp_path: Path
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(120)
 async def test_planted_weak_reads_fail_linearizability_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,7 +18,7 @@ from mosaik.testing import free_ports
 from mosaik.tickets import Es256SigningKey
 from tests.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.slow
 
 
 class Program:

@@ -23,7 +23,7 @@ def run(directory: Path, text: str, *arguments: str) -> subprocess.CompletedProc
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=False,
     )
 

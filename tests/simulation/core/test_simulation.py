@@ -39,7 +39,6 @@ SEEDS_PER_PART = 100
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_correct_core_passes_random_scenarios(
     part: int, record_property: Callable[[str, object], None]

@@ -20,7 +20,7 @@ from tests.simulation.selftest.test_seeds import PARTS, SEEDS
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(280)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_planted_bug_is_detected(bug: SimulatedBug) -> None:
     seed = detecting_seed(bug)

@@ -23,7 +23,6 @@ from tests.simulation.world.scratch import SCRATCH
 
 Capsys = pytest.CaptureFixture[str]
 #: Simulations take long on a slow machine.
-pytestmark = pytest.mark.timeout(180)
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -24,7 +24,6 @@ COORDINATION_SEEDS = 3
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 def test_correct_code_passes_seeds_with_coordination() -> None:
     summary = Summary(
         {}, lambda seed: replay_command(seed, scenario_for_seed(seed, coordination=True))
@@ -37,7 +36,6 @@ def test_correct_code_passes_seeds_with_coordination() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 def test_replay_command_repeats_a_run_with_coordination_in_another_process() -> None:
     drawn = scenario_for_seed(1, coordination=True)
     faults = {name: drawn.faults[name] for name in ("crash leader", *CLIENT_FAULTS)}

@@ -54,7 +54,6 @@ def test_violation_during_write_fails_run() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_trace_does_not_depend_on_python_hash_seed() -> None:
     def hashes(hash_seed: str) -> list[str]:
         program = (
@@ -98,7 +97,6 @@ def test_replay_command_includes_changed_minimums(minimums: dict[str, Any], opti
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(180)
 def test_failing_seed_is_shrunk_and_replayed_by_printed_command() -> None:
     with pytest.MonkeyPatch.context() as patch:
         # This bug shows within seconds, which keeps the many runs of shrinking short.

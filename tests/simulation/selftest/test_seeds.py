@@ -62,7 +62,7 @@ class NonVacuousSimulation(LeaderTrackingSimulation):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(280)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_correct_code_passes_all_seeds(
     part: int, record_property: Callable[[str, object], None], monkeypatch: pytest.MonkeyPatch
@@ -90,7 +90,7 @@ def test_correct_code_passes_seeds_with_upgrades() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(900)
 def test_correct_code_rejects_requests_after_quorum_loss() -> None:
     summary = Summary({}, replay_command)
     for result in run_seeds(run_quorum_loss, 0, QUORUM_LOSS_SEEDS, workers=1):

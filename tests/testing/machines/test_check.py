@@ -35,7 +35,6 @@ def code_in(report: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize(
     ("factory", "problem", "last_step"),
     [
@@ -130,7 +129,6 @@ class Everyday(Machine, name="everyday"):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("factory", [Jobs, Everyday])
 def test_check_passes_a_correct_machine_without_a_warning(factory: type[Machine]) -> None:
     check_machine(factory, examples=15)

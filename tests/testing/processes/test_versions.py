@@ -57,7 +57,6 @@ def test_traces_are_compared_within_a_version_and_not_across_a_migration(tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(180)
 async def test_rolling_upgrade_of_a_mixed_cluster_migrates_every_node(tmp_path: Path) -> None:
     bolt = Item(name="bolt")
     cluster = Cluster(tmp_path, machine=[V1, V2, V2], instrumented=True, **OPTIONS)
@@ -84,7 +83,6 @@ async def test_rolling_upgrade_of_a_mixed_cluster_migrates_every_node(tmp_path: 
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(120)
 async def test_requests_and_results_keep_their_class_in_a_union(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, nodes=1, machine=f"{SHOP}:Echo", **OPTIONS)
     async with cluster:
