@@ -18,6 +18,7 @@ from mosaik.storage.store.batch import _Draft
 from mosaik.storage.store.format.metadata import LogRecord, RecordCodec
 from mosaik.storage.store.format.segments import Segment
 from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.state import LogState
 from mosaik.storage.store.store import EngineStore
 
 from .bug import Original, caught_by, missing_check
@@ -25,7 +26,7 @@ from .bug import Original, caught_by, missing_check
 __all__: list[str] = []
 
 GET_RANGE = (GroupLog, "get_range")
-VALIDATE_ENTRIES = (_Draft, "_validate_runs")
+VALIDATE_ENTRIES = (planning, "_validate_runs")
 RECORDS = (RecordCodec, "encode")
 
 
@@ -128,7 +129,7 @@ def reset_keeps_term_starts(original: Original, draft: _Draft, last_pruned: LogI
     draft.starts = starts
 
 
-def _accept(_: _Draft, runs: Sequence[Run]) -> Any:
+def _accept(runs: Sequence[Run], _: LogState) -> Any:
     return [(runs[0].first, runs[0].term)]
 
 
@@ -136,20 +137,20 @@ def _ignore(*_: object) -> None:
     """Ignore the request without raising."""
 
 
-def _has_gap(draft: _Draft, runs: Sequence[Run]) -> bool:
-    return runs[0].first > draft.last_id.index + 1
+def _has_gap(runs: Sequence[Run], state: LogState) -> bool:
+    return runs[0].first > state.last_id.index + 1
 
 
-def _has_earlier_term(draft: _Draft, runs: Sequence[Run]) -> bool:
-    return runs[0].term < draft.last_id.term
+def _has_earlier_term(runs: Sequence[Run], state: LogState) -> bool:
+    return runs[0].term < state.last_id.term
 
 
-def _has_wrong_predecessor(draft: _Draft, runs: Sequence[Run]) -> bool:
-    first, last_id = runs[0], draft.last_id
+def _has_wrong_predecessor(runs: Sequence[Run], state: LogState) -> bool:
+    first, last_id = runs[0], state.last_id
     return first.first == last_id.index + 1 and first.previous != last_id.checksum
 
 
-def _has_zero_timestamp(_: _Draft, runs: Sequence[Run]) -> bool:
+def _has_zero_timestamp(runs: Sequence[Run], _: LogState) -> bool:
     return runs[0].time_ms == 0
 
 
@@ -169,9 +170,11 @@ missing_check("LOG-11", "a negative reset index", (_Draft, "reset"), _always, _i
 
 
 @caught_by("LOG-11", "a batch with a gap between its entries", VALIDATE_ENTRIES)
-def only_the_first_entry_is_checked(original: Original, draft: _Draft, runs: Sequence[Run]) -> Any:
-    original(draft, runs[:1])
-    return _accept(draft, runs)
+def only_the_first_entry_is_checked(
+    original: Original, runs: Sequence[Run], state: LogState
+) -> Any:
+    original(runs[:1], state)
+    return _accept(runs, state)
 
 
 @caught_by("LOG-11", "but changed the log", (EngineStore, "commit"))
