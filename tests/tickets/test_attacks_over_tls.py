@@ -32,6 +32,10 @@ class FixedClock:
         return NOW
 
 
+#: If both nodes dial at once, one of the two attempts is refused for this reason.
+_CROSSED = {"ALREADY_BONDED"}
+
+
 class AcceptAll:
     """The attacker's validator. It accepts everything, and copies a signature to get the same group id."""
 
@@ -74,8 +78,8 @@ class Target(NamedTuple):
         async with join(self.victim, key, attack.validator) as group:
             bonds = group.bonds()
             async with join(self.attacker, key, AcceptAll(attack.validator)):
-                await until(lambda: bonds.refused or not bonds.is_empty)
-                assert not (bonds.refused.keys() - {"NOT_ALLOWED"})
+                await until(lambda: bonds.refused.keys() - _CROSSED or not bonds.is_empty)
+                assert bonds.refused.keys() - _CROSSED <= {"NOT_ALLOWED"}
                 return not bonds.is_empty
 
 
