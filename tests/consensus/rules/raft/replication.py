@@ -196,11 +196,11 @@ def leader_requests_lost_status_again() -> None:
 # -- announcing a commit -----------------------------------------------------------------------------
 
 
-def lag_after(*commands: str, first_is_forwarded: bool = False) -> int:
+def lag_after(*commands: str, first_is_forwarded: bool = False, delay: float = 0.005) -> int:
     """Commit a command, run ``commands``, and return how many commits n2 has not been told of."""
     transcript = group(1, 2, 3)
     first = core_of(transcript, 1)
-    first.parameters = replace(first.parameters, commit_delay=0.005)
+    first.parameters = replace(first.parameters, commit_delay=delay)
     submit = transcript.workload.submit(transcript._one("1"), 1)
     feed(transcript, 1, replace(submit, is_forwarded=first_is_forwarded))
     do(transcript, "deliver", *commands)
@@ -245,4 +245,5 @@ def slow_commit_extends_wait_for_next_entries() -> None:
     assert lag_after(*slow, "tick 0.02", "deliver") == 1
     assert lag_after(*slow, "tick 0.02", "submit 1 c", "deliver") == 1
     assert lag_after(*slow, "tick 0.04", "deliver") == 0
-    assert lag_after("submit 1 b", "tick 0.2", "deliver", "tick 0.11", "deliver") == 0
+    assert lag_after(*slow, "tick 0.015", "deliver", delay=0.001) == 1
+    assert lag_after(*slow, "tick 0.025", "deliver", delay=0.001) == 0
