@@ -36,9 +36,8 @@ def silence_is_taken_as_evidence(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.VOIDED, seeds=10, exceptions=True)
 def replay_does_not_look_ahead(patch: pytest.MonkeyPatch) -> None:
     """A member restarts with fixed code, and applies a command before it has read its verdict."""
-    edits(Failures.limit, "min(self._limit, view.applicable_index)", "view.applicable_index").plant(
-        patch
-    )
+    start = "applier.applied if self.pending else view.commit_index"
+    edits(Failures._search, "skip(applier.applied)", f"skip({start})").plant(patch)  # pyright: ignore[reportPrivateUsage]
 
 
 @bug(Property.MACHINES_EQUAL, Property.WEAK_READ, Property.ACKNOWLEDGED, seeds=5, exceptions=True)
