@@ -26,7 +26,7 @@ from mosaik.testing.storage import (
 )
 from tests.docs.pages import ROOT
 from tests.processes.support.container import run_tool
-from tests.processes.test_containers import DOCKER, fake_docker
+from tests.processes.test_containers import fake_docker
 from tests.testing.storage.test_mutants import skip_without_strace
 
 __all__ = ["fake_docker"]
@@ -110,7 +110,7 @@ def test_server_command_without_port_placeholder_is_refused() -> None:
         BackendUnderTest(URL, server="redis-server --port 6379")
 
 
-@pytest.fixture(params=[DOCKER, "fake"])
+@pytest.fixture(params=["docker", "fake"])
 def container(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Generator[DockerContainer]:
