@@ -33,7 +33,7 @@ help:
 
 # Options of the demo: make demo ARGS="--backend lmdb --kills 3"
 demo: $(USER_STAMP)
-	@$(BIN)/mosaik demo $(ARGS)
+	@$(BIN)/python -m examples.demo $(ARGS)
 
 # ARGS go to pytest: make test ARGS="tests/storage -x"
 test: $(DEV_STAMP)

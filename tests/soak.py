@@ -103,7 +103,7 @@ def _simulate(number: int) -> Mapping[str, int]:
 
 def _demo(backend: str) -> Callable[[int], Mapping[str, int]]:
     def kill(number: int) -> Mapping[str, int]:
-        command = [sys.executable, "-m", "mosaik", "demo", "--json", "--backend", backend]
+        command = [sys.executable, "-m", "examples.demo", "--json", "--backend", backend]
         directory = STATE / f"demo-{backend}-{time.time_ns()}"
         command += ["--seed", str(number), "--kills", "25", "--directory", str(directory)]
         done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)

@@ -44,19 +44,19 @@ def test_version_option_prints_version(capsys: pytest.CaptureFixture[str]) -> No
 def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--help"]) == 0
     output = capsys.readouterr().out
-    for command in ("demo", "key", "log", "node", "storage"):
+    for command in ("key", "log", "node", "storage"):
         assert command in output
 
 
-@pytest.mark.parametrize("command", ["demo", "key", "log", "node", "storage"])
+@pytest.mark.parametrize("command", ["key", "log", "node", "storage"])
 def test_every_command_has_help(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([command, "--help"]) == 0
     assert "Usage: mosaik" in capsys.readouterr().out
 
 
 def test_misspelled_command_suggests_nearest(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["dmeo"]) == 2
-    assert "did you mean demo?" in capsys.readouterr().err
+    assert main(["ndoe"]) == 2
+    assert "did you mean node?" in capsys.readouterr().err
 
 
 def test_key_generate_writes_private_file_and_never_overwrites(
@@ -134,29 +134,6 @@ def test_node_reports_bad_configuration_in_one_line(
     assert message in last
     assert done.stderr.count(message) == 1
     assert "Traceback" not in done.stderr
-
-
-@pytest.mark.slow
-def test_demo_refuses_nonempty_directory(tmp_path: Path) -> None:
-    (tmp_path / "something").touch()
-    done = run("demo", "--directory", str(tmp_path))
-    assert done.returncode == 1
-    assert "is not empty" in done.stderr
-
-
-@pytest.mark.slow
-def test_demo_refuses_unknown_backend_before_starting() -> None:
-    done = run("demo", "--backend", "sqlit")
-    assert done.returncode == 1
-    (line,) = done.stderr.splitlines()
-    assert "did you mean sqlite?" in line or "no storage backend is called 'sqlit'" in line
-
-
-@pytest.mark.slow
-def test_demo_refuses_volatile_backend() -> None:
-    done = run("demo", "--backend", "memory")
-    assert done.returncode == 1
-    assert "survives" in done.stderr
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])

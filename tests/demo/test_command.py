@@ -1,4 +1,4 @@
-"""``mosaik demo``: short runs on every embedded durable backend."""
+"""``make demo``: short runs on every embedded durable backend."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.demo.load import library_records
+from examples.demo.load import library_records
 from mosaik.storage import list_backends
 
 
 def demo(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "mosaik", "demo", *arguments],
+        [sys.executable, "-m", "examples.demo", *arguments],
+        cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,
         timeout=300,
@@ -66,3 +67,26 @@ def test_demo_reports_invalid_arguments(arguments: list[str], message: str) -> N
     last = done.stderr.splitlines()[-1]
     assert last.startswith("mosaik: ")
     assert message in last
+
+
+@pytest.mark.slow
+def test_demo_refuses_nonempty_directory(tmp_path: Path) -> None:
+    (tmp_path / "something").touch()
+    done = demo("--directory", str(tmp_path))
+    assert done.returncode == 1
+    assert "is not empty" in done.stderr
+
+
+@pytest.mark.slow
+def test_demo_refuses_unknown_backend_before_starting() -> None:
+    done = demo("--backend", "sqlit")
+    assert done.returncode == 1
+    (line,) = done.stderr.splitlines()
+    assert "did you mean sqlite?" in line or "no storage backend is called 'sqlit'" in line
+
+
+@pytest.mark.slow
+def test_demo_refuses_volatile_backend() -> None:
+    done = demo("--backend", "memory")
+    assert done.returncode == 1
+    assert "survives" in done.stderr

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik.demo.load import DemoRecord, LoadGenerator, generations
+from examples.demo.load import DemoRecord, LoadGenerator, generations
 from mosaik.errors import ApplyError, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups import Pending
 from mosaik.primitives.position import Applied

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from mosaik.demo.run import TIMEOUT, DemoOptions, DemoReport, DemoStalled, _Killer
+from examples.demo.run import TIMEOUT, DemoOptions, DemoReport, DemoStalled, _Killer
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.scheduler import Scheduler
 

@@ -6,9 +6,15 @@ from typing import Any
 
 import pytest
 
-from mosaik.demo.load import CommandLedger, DemoRecord, generations, library_records
-from mosaik.demo.run import per_node_url
-from mosaik.demo.verify import DemoFindings, check_log, check_logs_equal, check_results, check_state
+from examples.demo.load import CommandLedger, DemoRecord, generations, library_records
+from examples.demo.run import per_node_url
+from examples.demo.verify import (
+    DemoFindings,
+    check_log,
+    check_logs_equal,
+    check_results,
+    check_state,
+)
 from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.primitives.encoding.codec import Codec

@@ -34,7 +34,7 @@ from mosaik.storage import StorageURL
 from mosaik.testing import StoredLog
 
 #: Packages that applications do not use.
-INTERNAL = {"cli", "consensus", "demo"}
+INTERNAL = {"cli", "consensus"}
 #: These classes define equality, but are handles of running objects.
 HANDLES = {"Group", "Dict", "DictReader", "Set", "SetReader", "Subscribed"}
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
+from examples.demo.load import DemoRecord, LoadGenerator, generations
+from examples.demo.verify import verify
 from mosaik._util.loops import run_together
-from mosaik.demo.load import DemoRecord, LoadGenerator, generations
-from mosaik.demo.verify import verify
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups import Group
 from mosaik.groups.config import Observer

@@ -1,4 +1,4 @@
-"""``mosaik demo``: kill the leader of a local cluster repeatedly and check for data loss."""
+"""``make demo``: kill the leader of a local cluster repeatedly and check for data loss."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from pathlib import Path
 import click
 import msgspec
 
+from examples.demo.load import library_records
+from examples.demo.run import DemoOptions, run_demo
 from mosaik.cli.node.run import run_async
-from mosaik.cli.options import json_option
-from mosaik.demo.load import library_records
-from mosaik.demo.run import DemoOptions, run_demo
-from mosaik.errors import ConfigError
+from mosaik.cli.output import format_error
+from mosaik.errors import ConfigError, MosaikError
 
 
-@click.command()
+@click.command(context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--backend", default="sqlite", show_default=True, help="Backend name or storage URL.")
 @click.option(
     "--nodes", default=3, show_default=True, type=click.IntRange(1, 9), help="Number of nodes."
@@ -45,7 +45,7 @@ from mosaik.errors import ConfigError
     default=lambda: secrets.randbelow(1_000_000),
     help="Seed for the timing of the kills.  [default: random]",
 )
-@json_option
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def demo(
     backend: str, nodes: int, kills: int, directory: Path | None, seed: int, as_json: bool
 ) -> None:
@@ -90,3 +90,10 @@ def demo(
         click.echo(report.summary())
     if not report.ok:
         sys.exit(1)
+
+
+if __name__ == "__main__":
+    try:
+        demo()
+    except MosaikError as failure:
+        sys.exit(f"mosaik: {format_error(failure)}")

@@ -8,7 +8,7 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any, Final
 
-from mosaik.demo.load import CommandLedger
+from examples.demo.load import CommandLedger
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.position import Cursor
