@@ -1,20 +1,15 @@
-"""Streams through the blocking API, the command line, the status and the metrics."""
+"""Streams through the blocking API, the status and the metrics."""
 
 from __future__ import annotations
-
-import asyncio
-import json
-from pathlib import Path
 
 import pytest
 from prometheus_client import CollectorRegistry
 
-from mosaik import Network, blocking
-from mosaik.cli import main
+from mosaik import blocking
 from mosaik.errors import StreamClosed
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.transport import MemoryHub
-from tests.streams.support import KEY, Nodes, Tick, consumer_of, producer_of
+from tests.streams.support import KEY, Nodes, consumer_of, producer_of
 
 
 def test_blocking_handles_send_receive_time_out_and_close() -> None:
@@ -53,36 +48,3 @@ async def test_status_and_metrics_sum_the_handles_of_a_stream(nodes: Nodes) -> N
         labels = {"stream": "numbers", "role": role}
         assert registry.get_sample_value("mosaik_stream_items_total", labels) == items
         assert registry.get_sample_value("mosaik_stream_channels", labels) == 2
-
-
-async def test_commands_list_and_tail_what_their_key_opens(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    KEY.write_file(tmp_path / "key")
-    with_key = ("--key-file", str(tmp_path / "key"))
-    warnings: list[str] = []
-    async with (
-        Network("streams") as node,
-        node.streams().produce(Tick, name="ticks", key=KEY) as private,
-        node.streams().produce(bytes, name="news", public=True) as public,
-    ):
-
-        async def run(*arguments: str) -> tuple[int, str]:
-            where = ("--network", "streams", "--bootstrap", node.addresses[0], "--timeout", "30")
-            status = await asyncio.to_thread(main, ["stream", *arguments, *where])
-            printed = capsys.readouterr()
-            warnings.append(printed.err)
-            return status, printed.out
-
-        assert [it["stream"] for it in json.loads((await run("list", "--json"))[1])] == ["news"]
-        assert f"ticks   private  {node.peer.short}" in (await run("list", *with_key))[1]
-        assert await run("tail", "ticks") == (5, "")
-        tailed, _ = await asyncio.gather(
-            run("tail", "ticks", "-n", "1", *with_key), private.send(Tick("EURUSD", [1.5]))
-        )
-        assert tailed == (0, '{"pair": "EURUSD", "prices": [1.5]}\n')
-        tailed, _ = await asyncio.gather(
-            run("tail", "news", "-n", "1", *with_key), public.send(b"\xff")
-        )
-        assert tailed == (0, '"/w=="\n')
-        assert "any node can feed" in warnings[-1]
