@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
@@ -20,7 +21,6 @@ from mosaik.blocking.handle import (
     unwrap,
 )
 from mosaik.blocking.loop import current
-from mosaik.blocking.streams import Streams
 from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
@@ -34,6 +34,7 @@ from mosaik.transport import Identity
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+T = TypeVar("T")
 S_co = TypeVar(
     "S_co",
     bound=builder.KeyStage
@@ -93,9 +94,18 @@ class Network(Closing[aio.Network]):
         """Return the node's group manager. Call `with_key` on it to start joining a group."""
         return Groups(read(self, aio.Network.groups))
 
-    def streams(self) -> Streams:
-        """Return the node's streams. Call `produce` or `consume` on the result."""
-        return Streams(read(self, aio.Network.streams))
+    def run(
+        self, work: Callable[[aio.Network], Awaitable[T]], *, timeout: float | None = None
+    ) -> T:
+        """Await ``work(node)`` on mosaik's thread, with the asynchronous node, and return the result.
+
+        This reaches what has no blocking form, such as streams. Use the asynchronous handles that it
+        creates only inside this or a later ``run``.
+
+        Raises:
+            TimeoutError: ``work`` did not end within ``timeout`` seconds, and was cancelled.
+        """
+        return call(self, work, timeout=timeout)
 
     @overload
     def join(self, group: str = ..., *, machine: StateMachine[C, Q, R]) -> Group[C, Q, R]: ...

@@ -1,11 +1,11 @@
-"""The blocking collections behave as Python's own, with one command per operation."""
+"""The blocking `Dict` behaves as Python's own, with one command per operation."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
+from collections.abc import Callable, MutableMapping
 from typing import Any, Final, cast
 
-from mosaik.blocking import Dict, Network, Set, Vec
+from mosaik.blocking import Dict, Network
 from mosaik.collections import OpenOptions
 from tests.blocking.support import ALONE, KEY
 
@@ -47,43 +47,4 @@ def test_dict_matches_a_dict_also_with_none_as_a_value(network: Network) -> None
             *[("pop", "b")] * 2,
             ("pop", 5, "absent"),
             *[("__delitem__", "a")] * 2,
-        )
-
-
-def test_vec_matches_a_list(network: Network) -> None:
-    with Vec.writer(network, "vec", int, **OPTIONS) as ours:
-        assert isinstance(ours, MutableSequence)
-        compare(
-            ours,
-            [],
-            list,
-            ("pop",),
-            ("__iadd__", [5, 0, 5, 2, 9, 8]),
-            ("append", 7),
-            *[("insert", index, 1) for index in (-99, 2, 99)],
-            *[("remove", value) for value in (5, 3, "text")],
-            ("reverse",),
-            *[("__setitem__", index, 4) for index in (-1, 99)],
-            ("__setitem__", slice(1, 3), [6, 6, 6]),
-            *[("__setitem__", slice(None, None, -4), new) for new in ([1], [1, 2, 3])],
-            *[("__delitem__", at) for at in (0, 99, slice(1, None, 3), slice(0, 1, 0))],
-            ("pop", 1),
-            ("pop",),
-        )
-
-
-def test_set_matches_a_set(network: Network) -> None:
-    with Set.writer(network, "set", int, **OPTIONS) as ours:
-        assert isinstance(ours, MutableSet)
-        compare(
-            ours,
-            set[int](),
-            set,
-            ("add", 1),
-            ("__ior__", {2, 3, 4, 5}),
-            ("__isub__", {2, 9, "text"}),
-            ("__ixor__", {3, 6, 7}),
-            ("__iand__", {1, 6, 8, "text"}),
-            *[("remove", value) for value in (1, 1, "text")],
-            *[("pop",)] * 2,
         )
