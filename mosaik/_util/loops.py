@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import _thread
 import asyncio
-import selectors
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, ParamSpec, TypeVar
 
-from mosaik._util.gevent import has_gevent, unpatched
 from mosaik.errors import ConfigError
 
 T = TypeVar("T")
@@ -22,7 +20,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     try:
         import uvloop
     except ImportError:
-        return asyncio.SelectorEventLoop(unpatched(selectors, "DefaultSelector")())
+        return asyncio.SelectorEventLoop()
     return uvloop.new_event_loop()
 
 
@@ -66,13 +64,11 @@ class LastingExecutor(ThreadPoolExecutor):
 
     Python shuts all pools down at that moment, although other threads may go on using
     `mosaik.blocking`, and nodes have yet to be closed. Each function then gets a thread of its own.
-    So it does under gevent, where the pool would start greenlets that never run.
     """
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         try:
-            if not has_gevent():
-                return super().submit(fn, *args, **kwargs)
+            return super().submit(fn, *args, **kwargs)
         except RuntimeError as error:
             if "interpreter shutdown" not in str(error):
                 raise
@@ -86,7 +82,7 @@ class LastingExecutor(ThreadPoolExecutor):
                 future.set_exception(error)
 
         try:
-            unpatched(_thread, "start_new_thread")(run, ())
+            _thread.start_new_thread(run, ())
         except RuntimeError:  # Some versions of Python start no thread during the exit.
             run()
         return future

@@ -27,6 +27,7 @@ import atexit
 import ctypes
 import logging
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
@@ -34,7 +35,6 @@ from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from mosaik._util.descriptors import track_loop
-from mosaik._util.gevent import Latch, unpatched
 from mosaik._util.loops import LastingExecutor, new_event_loop
 from mosaik.errors import ConfigError, GroupTerminated
 
@@ -48,6 +48,20 @@ _FORK_WAIT: Final = 1.0
 _EXIT_WAIT: Final = 15.0
 
 
+class _Latch:
+    """A one-time event for one waiter. Unlike a `threading.Event`, it survives any interruption."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def set(self) -> None:
+        self._lock.release()
+
+    def wait(self, timeout: float | None = None) -> None:
+        self._lock.acquire(timeout=-1 if timeout is None else timeout)
+
+
 class LoopThread:
     """An event loop in a background thread. `current` returns the one of this process."""
 
@@ -55,11 +69,11 @@ class LoopThread:
         #: For each open resource, the function that closes it when the interpreter exits.
         self.at_exit: Final[dict[object, Callable[[], Awaitable[object]]]] = {}
         #: For each thread that is forking, the event that ends its pause of the loop.
-        self._pauses: Final[dict[int, Latch]] = {}
+        self._pauses: Final[dict[int, _Latch]] = {}
         #: The native id of the loop's thread, while it runs.
         self._thread: int | None = None
-        self._ended: Final = Latch()
-        self._starting: Final = unpatched(_thread, "RLock")()
+        self._ended: Final = _Latch()
+        self._starting: Final = threading.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: Final[set[asyncio.Task[Any]]] = set()
         self._is_exiting = False
@@ -74,7 +88,7 @@ class LoopThread:
         `undo` is called with the result if the caller was interrupted too late to cancel `work`.
 
         Raises:
-            ConfigError: The caller runs on this loop, and would wait for itself.
+            ConfigError: The caller runs on this loop, and would wait for itself. Or gevent is in use.
             GroupTerminated: The interpreter is exiting. A daemon thread gets `SystemExit` instead,
                 which ends it silently.
         """
@@ -116,6 +130,12 @@ class LoopThread:
                 "a blocking handle was used on mosaik's own event loop, for example in a state "
                 "machine or a ticket function, where it would wait forever. Call it from another thread"
             )
+        # The loop's thread would be a greenlet, which renews no lease while another one computes.
+        if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_anything_patched():
+            raise ConfigError(
+                "mosaik.blocking cannot run in a process that gevent has patched; use threads or "
+                "processes, such as gunicorn's gthread or sync worker"
+            )
         if self._is_exiting:
             raise _exit_error()
         with self._starting:
@@ -124,7 +144,7 @@ class LoopThread:
                 loop.set_default_executor(LastingExecutor(thread_name_prefix="mosaik"))
                 track_loop(loop)
                 self._loop = loop
-                unpatched(_thread, "start_new_thread")(self._serve, (loop,))
+                _thread.start_new_thread(self._serve, (loop,))
             return self._loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -141,15 +161,15 @@ class LoopThread:
         caller = threading.get_native_id()
         if self._loop is None or caller == self._thread:
             return
-        paused, resumed = Latch(), self._pauses.setdefault(caller, Latch())
+        paused, resumed = _Latch(), self._pauses.setdefault(caller, _Latch())
 
         def hold() -> None:
             paused.set()
-            resumed.block()
+            resumed.wait()
 
         with suppress(RuntimeError):  # The loop has just been closed.
             self._loop.call_soon_threadsafe(hold)
-            paused.block(_FORK_WAIT)
+            paused.wait(_FORK_WAIT)
 
     def resume(self) -> None:
         """End the calling thread's pause, even if the loop has not reached it yet."""
@@ -161,7 +181,7 @@ class LoopThread:
         self._is_exiting = True
         if self._loop is not None and not self._loop.is_closed():
             asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop)
-            self._ended.block(_EXIT_WAIT)
+            self._ended.wait(_EXIT_WAIT)
 
     async def _shut_down(self) -> None:
         closers = list(self.at_exit.values())
@@ -186,7 +206,7 @@ class _Call(Generic[T]):
         self._work = work
         self._spawn = spawn
         self.task: asyncio.Task[T] | None = None
-        self.finished: Final = Latch()
+        self.finished: Final = _Latch()
 
     def start(self) -> None:
         self.task = self._spawn(self._perform())
@@ -206,7 +226,7 @@ def _complete(
     work: Coroutine[Any, Any, None], loop: asyncio.AbstractEventLoop, timeout: float | None = None
 ) -> Future[None]:
     """Run a coroutine that nothing cancels, and wait for it."""
-    future, done = asyncio.run_coroutine_threadsafe(work, loop), Latch()
+    future, done = asyncio.run_coroutine_threadsafe(work, loop), _Latch()
     future.add_done_callback(lambda _: done.set())
     done.wait(timeout)
     return future

@@ -55,17 +55,12 @@ def test_exit_closes_a_node_that_outlived_the_main_thread(tmp_path: Path) -> Non
     assert run("exit_with_open_node", tmp_path) == "3\n"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("when", ["first", "imported", "used"])
-def test_client_cooperates_with_greenlets_whenever_gevent_patches(
-    network: Network, client: Client[Any, Any, Any], when: str
-) -> None:
+def test_call_is_refused_once_gevent_has_patched() -> None:
     pytest.importorskip("gevent")
-    # Not with -m, which would import the packages of the tests, and mosaik, before the patch.
-    program = ["-c", "import runpy, sys; runpy.run_path(sys.argv.pop(1), run_name='__main__')"]
-    path = Path(__file__).with_name("gevent_program.py")
-    command = [sys.executable, *program, str(path), when, network.addresses[0]]
+    program = (
+        "from gevent import monkey; monkey.patch_all(); from mosaik.blocking import Network; "
+        "Network('test').start()"
+    )
+    command = [sys.executable, "-c", program]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=50)
-    assert not done.stderr, done.stderr
-    assert (done.stdout, done.returncode) == ("timed out\nb'child'\n", 0)
-    assert Lock(client, when).state().holder is None
+    assert "ConfigError: mosaik.blocking cannot run" in done.stderr.splitlines()[-1]
