@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import warnings
 from collections.abc import Callable, Iterable, Sequence
@@ -16,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overloa
 
 import msgspec
 
-from mosaik._util.loops import is_interactive
 from mosaik._util.validation import check_node_name
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import Discovery, DiscoveryConfig
@@ -340,9 +338,6 @@ class Network:
     async def start(self) -> None:
         """Load the identity, listen for connections and start discovery. `async with` calls this.
 
-        In a notebook or at a prompt, it first closes an earlier node of this network that has the
-        same data directory or port on this event loop. So a cell can be run again.
-
         Raises:
             ConfigError: The key or the data directory cannot be used. Or the keys of a ticket
                 issuer cannot be used, or `monitoring` or `etcd` is set and its extra is not installed.
@@ -352,9 +347,6 @@ class Network:
         """
         if self._running is not None or self._closed:
             raise NetworkError(f"{self!r} was already started; create a new Network")
-        claims = {(self.network_id, each) for each in self._exclusive_resources()}
-        for earlier in list(_open) if is_interactive() else ():
-            await earlier.give_up(claims)
         async with AsyncExitStack() as undo:
             tickets = await asyncio.to_thread(
                 _load_tickets, self.config.group, self._allow_group_access
@@ -390,16 +382,12 @@ class Network:
             await discovery.start()
             resources = undo.pop_all()
             self._running = _Running(
-                identity, transport, discovery, tickets, monitoring_address, etcd, claims, resources
+                identity, transport, discovery, tickets, monitoring_address, etcd, resources
             )
         if etcd is not None:
             etcd.front.roster = self._running.roster
         if self._monitoring_app is not None:
             self._monitoring_app.attach(self.monitor())
-
-    def _exclusive_resources(self) -> list[object]:
-        paths = [os.path.realpath(self._directory)] if self._directory else []
-        return [*paths, *([] if self._listen.endswith(":0") else [self._listen])]
 
     async def _start_monitoring(self, undo: AsyncExitStack) -> str | None:
         """Start the monitoring endpoint if it is configured, and return its address."""
@@ -443,7 +431,7 @@ class Network:
 
     def __del__(self) -> None:
         running: _Running | None = getattr(self, "_running", None)
-        if running is not None and not running.inherited and running in _open:
+        if running is not None and not running.inherited:
             warnings.warn(
                 f"{self!r} was not closed; use 'async with'", ResourceWarning, stacklevel=2
             )
@@ -457,10 +445,8 @@ class Network:
         return f"<Network {self.name!r} {state}>"
 
     def _started(self) -> _Running:
-        if self._running is None or self._running not in _open:
-            state = (
-                "is closed" if self._closed or self._running else "is not started; use 'async with'"
-            )
+        if self._running is None:
+            state = "is closed" if self._closed else "is not started; use 'async with'"
             raise NetworkError(f"the network {self.name!r} {state}")
         return self._running
 
@@ -614,7 +600,6 @@ class _Running:
     tickets: NodeTickets | None
     monitoring_address: str | None
     etcd: EtcdServer | None
-    claims: set[tuple[Digest, object]]
     resources: AsyncExitStack
     groups: Groups | None = None
     streams: Streams | None = None
@@ -622,7 +607,6 @@ class _Running:
 
     def __post_init__(self) -> None:
         self.discovery.validators = self._validators_in_use
-        self._closing = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
         _open.add(self)
@@ -651,19 +635,12 @@ class _Running:
         return self._pid != os.getpid()
 
     async def close(self) -> None:
-        async with self._closing:
-            try:
-                if self.groups is not None:
-                    await self.groups.close()
-            finally:
-                await self.resources.aclose()
-                _open.discard(self)
-
-    async def give_up(self, claims: set[tuple[Digest, object]]) -> None:
-        """Close if a new node on the same event loop needs this one's directory or port."""
-        if self.claims & claims and self._loop is asyncio.get_running_loop():
-            logging.getLogger("mosaik").warning("closing an earlier node, which a new one replaces")
-            await self.close()
+        try:
+            if self.groups is not None:
+                await self.groups.close()
+        finally:
+            await self.resources.aclose()
+            _open.discard(self)
 
     def abandon(self) -> None:
         """Release the resources of a node that was garbage-collected without being closed."""

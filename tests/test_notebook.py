@@ -1,15 +1,14 @@
-"""A cell that defines a machine, starts a node and joins a group can be run again."""
+"""A cell that defines a machine, starts a node and joins a group can be run again after closing them."""
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from mosaik import ConfigError, ConsensusConfig, GroupKey, Machine, Network, command
-from mosaik.errors import CodecError, GroupTerminated, NetworkError
+from mosaik.errors import CodecError
 
 KEY = GroupKey(b"k" * 32)
 
@@ -35,52 +34,29 @@ async def define_and_add(network: Network, factor: int) -> tuple[Any, int]:
     return group, (await group.execute(tally.add())).result
 
 
-async def test_redefined_machine_replaces_the_running_one_only_at_a_prompt(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_redefined_machine_is_refused_until_the_group_is_closed(tmp_path: Path) -> None:
     async with Network("cell", data_dir=tmp_path) as network:
         old, _ = await define_and_add(network, 1)
-        with pytest.raises(ConfigError, match="another class"):
+        with pytest.raises(ConfigError, match="close the group first"):
             await define_and_add(network, 10)
-        monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
+        await old.close()
         _new, result = await define_and_add(network, 10)
         assert result == 20
-        with pytest.raises(GroupTerminated):
-            await old.snapshot()
 
 
-async def test_node_takes_over_a_data_directory_only_at_a_prompt_and_in_its_network(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with Network("cell", data_dir=tmp_path) as old, Network("cell") as bystander:
+async def test_data_directory_is_refused_until_its_node_is_closed(tmp_path: Path) -> None:
+    async with Network("cell", data_dir=tmp_path) as old:
         _group = await define_and_add(old, 1)
         with pytest.raises(ConfigError, match="close its other Network"):
             await Network("cell", data_dir=tmp_path).start()
-        monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
-        with pytest.raises(ConfigError, match="in use"):
-            await Network("other", data_dir=tmp_path).start()
-        async with Network("cell") as _, Network("cell", data_dir=tmp_path) as new:
-            _new, result = await define_and_add(new, 1)
-            assert result == 2
-        with pytest.raises(NetworkError, match="is closed"):
-            old.groups()
-        assert bystander.addresses
+    async with Network("cell", data_dir=tmp_path) as new:
+        _new, result = await define_and_add(new, 1)
+        assert result == 2
 
 
-async def test_call_of_a_redefined_machine_says_to_join_again(tmp_path: Path) -> None:
+async def test_call_of_a_redefined_machine_says_to_reopen_the_handle(tmp_path: Path) -> None:
     async with Network("cell", data_dir=tmp_path) as network:
         group, _ = await define_and_add(network, 1)
-        with pytest.raises(CodecError, match="was redefined; join"):
+        with pytest.raises(CodecError, match="was redefined; close the handle"):
             await group.execute(define(1).add())
         await group.close()
-
-
-async def test_restart_for_a_redefined_machine_warns_that_it_discards_a_log_in_memory(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
-    async with Network("cell") as network:
-        _groups = [
-            network.groups().with_key(KEY).with_state_machine(define(1)()).join() for _ in range(2)
-        ]
-    assert "discards its log in memory" in caplog.text

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import _thread
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, ParamSpec, TypeVar
@@ -111,8 +110,3 @@ async def run_to_completion(work: Awaitable[T]) -> T:
             future.exception()  # The cancellation replaces the error, so asyncio need not log it.
         raise cancellation
     return future.result()
-
-
-def is_interactive() -> bool:
-    """Return True at Python's prompt, in IPython and in Jupyter, where code is often run again."""
-    return hasattr(sys, "ps1")

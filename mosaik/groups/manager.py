@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
-from mosaik._util.loops import is_interactive
 from mosaik.config import ClientsSection
 from mosaik.errors import ConfigError, StoragePoisoned
 from mosaik.groups._host import HostNode
@@ -121,12 +119,6 @@ class Groups:
         running = self._active.get(config.group_id)
         if running is not None:
             running.release_dropped()
-            if is_interactive() and _is_redefined(type(running.machine), type(machine)):
-                message = "restarting the group, because its machine's class was redefined"
-                if running.storage.ends_with_group:
-                    message += '. That discards its log in memory; "sqlite" would keep it'
-                running.activity.record("redefined", message, logging.WARNING)
-                running.close_soon()
         if running is None or running.has_ended or running.closing:
             _require_unused(machine, running)
             if running is None:
@@ -185,10 +177,6 @@ class Groups:
         await asyncio.gather(*(running.close() for running in list(self._active.values())))
         await self._acceptor.wait_closed()
         await self._clients.close()
-
-
-def _is_redefined(old: type, new: type) -> bool:
-    return old is not new and repr(old) == repr(new)
 
 
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:

@@ -295,7 +295,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         handler = self.__definition.queries.get(type(query))
         if handler is None:
             remedy = describe_misuse(query, Query) or (
-                "build it from that class or, if the class was redefined, join or connect again"
+                "build it from that class or, if the class was redefined, close the handle and open it again"
             )
             raise CodecError(f"{query!r} is not a query of {type(self).__name__}: {remedy}")
         # The round trip checks the arguments, and converts them as it does for a remote client.

@@ -667,11 +667,7 @@ class RunningGroup:
         while self._dropped:
             self._dropped.pop()
             self.handles -= 1
-        if self.handles == 0:
-            self.close_soon()
-
-    def close_soon(self) -> None:
-        if not (self.has_ended or self.closing):
+        if self.handles == 0 and not (self.has_ended or self.closing):
             self.closing = True
             self._closer = self._loop.create_task(
                 self._close_gracefully(), name="mosaik dropped group"

@@ -58,7 +58,7 @@ def _changed(sent: Any, received: Any, declared: inspect.Type) -> str:
         return f"{_change(before, after)}; declare its type instead of Any"
     if before is not after and _has_fields(before):
         if repr(before) == repr(after):
-            return f"the class {before.__name__} was redefined; join or connect again"
+            return f"the class {before.__name__} was redefined; close the handle and open it again"
         return f"{_change(before, after)}; declare that class, or a union that has it"
     if isinstance(declared, inspect.TypedDictType):
         extra = [key for key in sent if key not in received]
