@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 import msgspec
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from mosaik.streams import Streams, StreamStats
     from mosaik.tickets.validator import TicketValidator
 
-__all__ = ["LocalNode", "Network", "TransportFactory"]
+__all__ = ["Network", "TransportFactory"]
 
 #: Creates a transport from the node's key and the network id. `MemoryHub().bind` is an example.
 TransportFactory = Callable[[SecretKey, Digest], Transport]
@@ -49,14 +49,6 @@ Handler = Callable[[Link], None]
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
-
-
-class LocalNode(NamedTuple):
-    """This node as its peers see it: its network's id, its own, and where it accepts connections."""
-
-    network_id: Digest
-    peer: PeerId
-    addresses: tuple[str, ...]
 
 
 class Network:
@@ -203,11 +195,6 @@ class Network:
     def addresses(self) -> tuple[str, ...]:
         """The addresses at which this node accepts connections."""
         return self._started().transport.addresses
-
-    @property
-    def local(self) -> LocalNode:
-        """This node's network id, peer id and addresses."""
-        return LocalNode(self.network_id, self.peer, self.addresses)
 
     @property
     def transport(self) -> Transport:

@@ -61,11 +61,11 @@ async def test_nodes_find_each_other_over_tls() -> None:
         nodes = [one, two, three]
         await until(lambda: all(len(node.discovery().catalog()) == 2 for node in nodes))
         await until(lambda: all(len(node.discovery().neighbours()) == 2 for node in nodes))
-        assert one.local.peer in two.discovery().catalog()
+        assert one.peer in two.discovery().catalog()
         entry = two.discovery().catalog().get(one.peer)
         assert entry is not None
-        assert entry.addresses == one.local.addresses == one.addresses
-        assert one.local.network_id == Digest("test")
+        assert entry.addresses == one.addresses
+        assert one.network_id == Digest("test")
 
 
 async def test_simultaneous_dials_leave_one_link() -> None:

@@ -232,7 +232,6 @@ class KV(Handle[aio.KV]):
     compact = waits(aio.KV.compact)
     usage = waits(aio.KV.usage)
     set_quota = waits(aio.KV.set_quota)
-    lease_ids = waits(aio.KV.lease_ids)
     lease_info = waits(aio.KV.lease_info)
 
     def items(self, prefix: str = "", *, revision: int = 0) -> Generator[aio.Item]:

@@ -70,7 +70,6 @@ class Network(Closing[aio.Network]):
     data_dir = Attribute[Path | None]()
     storage_url = Attribute[str | None]()
     addresses = Attribute[tuple[str, ...]]()
-    local = Attribute[aio.LocalNode]()
     monitor = reads(aio.Network.monitor)
     monitoring_address = Attribute[str | None]()
     monitoring_app = reads(aio.Network.monitoring_app)

@@ -19,7 +19,6 @@ from mosaik.machines.key_value import (
     Delete,
     Get,
     GetLease,
-    GetLeases,
     GetRevision,
     GetUsage,
     Grant,
@@ -209,15 +208,6 @@ class KV:
     async def set_quota(self, max_bytes: int) -> None:
         """Set the size from which the store refuses to grow, on all members. 0 removes the limit."""
         await execute(self._target, SetQuota(max_bytes))
-
-    async def lease_ids(self) -> list[int]:
-        """Return the ids of all leases in ascending order, with those of locks and of keys with a TTL."""
-        ids: list[int] = []
-        while True:
-            page = await query(self._target, GetLeases(ids[-1] if ids else None))
-            ids += page.ids
-            if not page.more:
-                return ids
 
     async def lease_info(self, id: int) -> LeaseInfo | None:
         """Return the remaining time and the keys of any lease, or None if it has ended."""

@@ -164,7 +164,7 @@ class PeerEntry(msgspec.Struct, frozen=True, kw_only=True):
             receivers see them sorted by class and data.
         name: The name that the node shows to operators. It need not be unique, and may be empty.
         badges: Evidence of the node's group keys, which only their other users can check.
-        streams: The streams that the node produces, encrypted; see `Streams.discover`.
+        streams: The streams that the node produces, encrypted; see `mosaik.streams.key`.
     """
 
     network: Digest

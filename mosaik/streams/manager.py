@@ -13,7 +13,6 @@ from mosaik._util.validation import check_name
 from mosaik.discovery import Discovery, PeerDeparted
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups.key import GroupKey
-from mosaik.primitives.peer import PeerEntry
 from mosaik.streams import wire
 from mosaik.streams.builder import ConsumerBuilder, ProducerBuilder
 from mosaik.streams.endpoint import StreamNode, close_reason, log
@@ -112,16 +111,6 @@ class Streams:
             buffer_bytes=1024 * 1024,
         )
         return ConsumerBuilder[T](self._node, settings).online_when(lambda it: it.minimum_of(0))
-
-    def discover(self, key: GroupKey | None = None) -> dict[str, list[PeerEntry]]:
-        """Return the known producers of each stream that has this key, or else of each public stream."""
-        discovery = self._node.discovery
-        reader = StreamKey(key, discovery.me().network)
-        found: dict[str, list[PeerEntry]] = {}
-        for signed in discovery.catalog().iter():
-            for name in reader.names_in(signed.entry):
-                found.setdefault(name, []).append(signed.entry)
-        return found
 
     def stats(self) -> tuple[StreamStats, ...]:
         """Return the statistics of the node's open producers and consumers."""

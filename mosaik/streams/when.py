@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.groups.results import Watch
-from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 
 Predicate = Callable[[PeerEntry], bool]
@@ -41,11 +40,6 @@ class Subscribed:
     def minimum_of(self, count: int) -> Subscribed:
         """Require this many channels instead of one."""
         return replace(self, _minimum=count)
-
-    def with_tags(self, *tags: str | Digest) -> Subscribed:
-        """Count only peers that have all of these tags. A peer chooses its own tags."""
-        wanted = {tag if isinstance(tag, Digest) else Digest(tag) for tag in tags}
-        return self.with_predicate(lambda entry: wanted <= entry.tags)
 
     def with_predicate(self, predicate: Predicate) -> Subscribed:
         """Count only peers whose entry ``predicate`` accepts."""

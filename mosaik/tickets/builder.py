@@ -72,10 +72,6 @@ class JwtTicketBuilder:
         """Set the `aud` (audience) claim."""
         return self._with_text("aud", audience)
 
-    def token_id(self, name: str) -> JwtTicketBuilder:
-        """Set the `jti` (token id) claim, for the issuer's records. Validators ignore it."""
-        return self._with_text("jti", name)
-
     def token_type(self, type_: str) -> JwtTicketBuilder:
         """Set the header's `typ`, which `Jwt.allow_type` checks. The default is `JWT`."""
         return self._with(type=check_text("typ", type_))
@@ -120,7 +116,7 @@ class JwtTicketBuilder:
         """Set any claim to a JSON value.
 
         Args:
-            name: The claim. For a registered claim (RFC 7519 §4.1) this calls its setter.
+            name: The claim. A registered claim (RFC 7519 §4.1) is checked as by its setter.
             value: A JSON value. `exp`, `nbf` and `iat` take an integer; the other registered claims
                 take a string.
 

@@ -16,7 +16,6 @@ MAX_DURATION = 10.0**10
 #: Maximum timestamp, in seconds since 1970. Beyond it a float cannot represent every second.
 MAX_TIME = 2**53
 
-_HOUR = 3600.0
 _MAX_DATETIME = clock.datetime.max.replace(tzinfo=clock.UTC)
 
 
@@ -84,36 +83,6 @@ class Expiration(msgspec.Struct, frozen=True, order=True):
             ConfigError: The duration is not between 0 and 10^10 seconds.
         """
         return cls(_now(now) + seconds("the time until an expiration", duration, most=MAX_DURATION))
-
-    @classmethod
-    def already_expired(cls, now: float | None = None) -> Expiration:
-        """Return an expiration one hour in the past."""
-        return cls(max(0.0, _now(now) - _HOUR))
-
-    @classmethod
-    def in_n_hours(cls, hours: float, now: float | None = None) -> Expiration:
-        """Return the expiration `hours` hours from now."""
-        return cls.after(hours * _HOUR, now)
-
-    @classmethod
-    def in_1h(cls, now: float | None = None) -> Expiration:
-        """Return the expiration one hour from now."""
-        return cls.in_n_hours(1, now)
-
-    @classmethod
-    def in_3h(cls, now: float | None = None) -> Expiration:
-        """Return the expiration three hours from now."""
-        return cls.in_n_hours(3, now)
-
-    @classmethod
-    def in_6h(cls, now: float | None = None) -> Expiration:
-        """Return the expiration six hours from now."""
-        return cls.in_n_hours(6, now)
-
-    @classmethod
-    def in_24h(cls, now: float | None = None) -> Expiration:
-        """Return the expiration 24 hours from now."""
-        return cls.in_n_hours(24, now)
 
     @property
     def is_never(self) -> bool:

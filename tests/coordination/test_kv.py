@@ -75,7 +75,6 @@ def test_released_lease_deletes_its_keys_and_fails_later_writes() -> None:
             await kv.put("a", b"", lease=lease)
             await asyncio.sleep(3)
             assert await kv.get("a") == Item("a", b"", 2, lease.id, 2, 1)
-            assert await kv.lease_ids() == [lease.id]
         assert await kv.get("a") is None
         assert not await kv.transaction(when=[LeaseIsAlive(lease.id)], then=[Put("a", b"")])
         with pytest.raises(Rejected, match="has ended"):

@@ -28,19 +28,21 @@ def give_ticket(node: Network, seconds: float = 3600) -> None:
     node.discovery().replace_ticket(JwtTicketBuilder(ISSUER).expires_in(seconds).build(node.peer))
 
 
-async def test_announcement_reveals_the_name_only_to_holders_of_the_key(nodes: Nodes) -> None:
+async def test_announcement_depends_on_the_key_and_the_producer_and_hides_the_name(
+    nodes: Nodes,
+) -> None:
     first, second = await nodes.pair()
-    private, public = (
-        producer_of(first).build(),
-        first.streams().produce(int, name="b", public=True),
-    )
-    await until(lambda: second.streams().discover() and second.streams().discover(KEY))
-    assert list(second.streams().discover()) == [public.name]
-    assert list(second.streams().discover(KEY)) == [private.name]
-    assert second.streams().discover(GroupKey.generate()) == {}
+    producer = producer_of(first).build()
+
+    def expected(key: GroupKey | None, node: Network) -> bytes:
+        return StreamKey(key, node.network_id).announcement(producer.name, node.peer)
+
+    await until(lambda: first.discovery().me().streams)
+    (announced,) = first.discovery().me().streams
+    assert announced == expected(KEY, first)
+    assert announced not in (expected(None, first), expected(GroupKey.generate(), first))
+    assert announced != expected(KEY, second)  # a copy is worth nothing
     assert b"numbers" not in first.discovery().catalog().local().raw
-    second.discovery().set_streams(first.discovery().me().streams)  # a copy is worth nothing
-    assert [it.peer for it in second.streams().discover(KEY)["numbers"]] == [first.peer]
 
 
 async def subscribe(node: Network, target: Network, **changes: Any) -> Link:

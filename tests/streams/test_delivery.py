@@ -199,7 +199,8 @@ async def test_close_withdraws_the_stream_and_reports_the_unsent_rest(nodes: Nod
         await producer.send(number)
         await turns()
     await producer.close(timeout=0.01)
-    await until(lambda: not reader.consumer.producers() and not second.streams().discover(KEY))
+    await until(lambda: not reader.consumer.producers())
+    await until(lambda: not any(it.entry.streams for it in second.discovery().catalog().iter()))
     assert (reader.drain(), reader.gaps) == (100, [Gap(first.peer, 90)])
     with pytest.raises(StreamClosed):
         await producer.send(1)
@@ -266,14 +267,19 @@ async def test_tight_loops_let_the_event_loop_run(nodes: Nodes) -> None:
 
 async def test_conditions_follow_channels_and_tags(nodes: Nodes) -> None:
     first, second = await nodes.pair()
-    producer = producer_of(first).online_when(lambda it: it.with_tags("archive")).build()
+    archive = Digest("archive")
+    producer = (
+        producer_of(first)
+        .online_when(lambda it: it.with_predicate(lambda peer: archive in peer.tags))
+        .build()
+    )
     consumer = consumer_of(second).build()
     assert consumer.is_online
     await producer.when().subscribed()
     assert not producer.is_online
     assert producer.when().subscribed().minimum_of(2).unmet().is_condition_met()
     sending = asyncio.create_task(producer.send(1))
-    second.discovery().add_tags(Digest("archive"))
+    second.discovery().add_tags(archive)
     await sending
     assert await consumer.recv() == 1
 

@@ -76,18 +76,8 @@ def test_remaining_is_zero_after_expiry_and_none_for_never() -> None:
 def test_relative_constructors_add_to_now() -> None:
     assert Expiration.after(90, NOW).seconds == NOW + 90
     assert Expiration.after(timedelta(minutes=2), NOW).seconds == NOW + 120
-    for hours, constructor in {
-        1: Expiration.in_1h,
-        3: Expiration.in_3h,
-        6: Expiration.in_6h,
-        24: Expiration.in_24h,
-    }.items():
-        assert constructor(NOW).seconds == NOW + hours * 3600
-        assert constructor(NOW) == Expiration.in_n_hours(hours, NOW)
-        assert not constructor().is_expired()
-    assert Expiration.already_expired(NOW).is_expired(NOW)
-    assert Expiration.already_expired().is_expired()
-    assert Expiration.already_expired(0).seconds == 0
+    assert not Expiration.after(90).is_expired()
+    assert Expiration.at(0).is_expired()
     for wrong in (-1, math.inf, math.nan, "1", True):
         with pytest.raises(ConfigError):
             Expiration.after(wrong, NOW)  # type: ignore[arg-type]  # that is the point

@@ -77,11 +77,6 @@ class Key(ABC):
         self.fingerprint: Final = Digest.hash(_FINGERPRINT, identity)
 
     @classmethod
-    def from_bytes(cls, raw: bytes) -> Self:
-        """Create a key from its raw form. Equivalent to calling the class."""
-        return cls(raw)
-
-    @classmethod
     def hex(cls, text: str) -> Self:
         """Create a key from its raw form in hexadecimal digits.
 

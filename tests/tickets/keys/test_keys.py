@@ -84,7 +84,6 @@ def test_key_round_trips_through_every_format(kind: Any) -> None:
     assert len(raw) == SIZES[kind]
     decoded = [
         kind(raw),
-        kind.from_bytes(raw),
         kind.hex(raw.hex()),
         kind.hex(f" {raw.hex().upper()}\n"),
     ]
