@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar
 
-import attrs
 import msgspec
 import pydantic
 import pytest
@@ -101,7 +100,7 @@ class Guest(pydantic.BaseModel):
     name: str
 
 
-@attrs.define
+@dataclass
 class Point:
     x: int
 

@@ -123,8 +123,6 @@ def _unstorable(part: Any, cls: Any) -> str:
             return f"Since in {cls.__name__}: {error}"
         except NameError as error:
             return f"{error}; define the names that {cls.__name__} uses at module level"
-        except KeyError as error:
-            return f"annotate the field {error} of {cls.__name__}"
     is_keyed = issubclass(cls, abc.Mapping | abc.Set)
     is_abstract = cls.__module__ == abc.__name__ and issubclass(cls, abc.Iterable)
     is_typed_dict = hasattr(cls, "__total__")
@@ -157,9 +155,8 @@ def _has_hidden_attributes(cls: Any) -> bool:
     """Return True if the instances of a frozen class may have attributes that no annotation shows."""
     if is_model(cls):
         return bool(cls.__private_attributes__ or cls.model_config.get("extra") == "allow")
-    hooks: Any = (getattr(cls, name, None) for name in ("__post_init__", "__attrs_post_init__"))
-    names = {name for hook in hooks if hasattr(hook, "__code__") for name in hook.__code__.co_names}
-    return not names.isdisjoint(("__setattr__", "__dict__", "vars"))
+    code = getattr(getattr(cls, "__post_init__", None), "__code__", None)
+    return code is not None and not {"__setattr__", "__dict__", "vars"}.isdisjoint(code.co_names)
 
 
 @lru_cache(maxsize=1024)

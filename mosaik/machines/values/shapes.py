@@ -41,8 +41,6 @@ Split = tuple[Names, Sequence[Any]]
 #: The flag of a class that is written in C.
 _IMMUTABLE_TYPE: Final = 1 << 8
 FIELDS_SET: Final = "__pydantic_fields_set__"
-#: attrs keeps a hash here, which is valid in one process only.
-_CACHED_HASH: Final = "_attrs_cached_hash"
 #: Attributes that a library derives from the class or the fields.
 _DERIVED: Final = ("__orig_class__", "__msgspec_cached_hash__")
 
@@ -221,15 +219,13 @@ class _Object(Shape):
 
     def split(self, value: Any) -> Split:
         state: dict[str, Any] = value.__dict__ if self._has_dict else {}
-        if self._slots or _CACHED_HASH in state or not self._derived.isdisjoint(state):
+        if self._slots or not self._derived.isdisjoint(state):
             state = {name: each for name, each in state.items() if name not in self._derived}
             for name, slot in self._slots.items():
                 try:  # noqa: SIM105 - `suppress` would double the time
                     state[name] = slot.__get__(value)
                 except AttributeError:
                     pass
-            if _CACHED_HASH in state:
-                state[_CACHED_HASH] = None
             if FIELDS_SET in state:  # This set is mutable even in a frozen model.
                 state[FIELDS_SET] = tuple(sorted(state[FIELDS_SET]))
         return tuple(state), tuple(state.values())

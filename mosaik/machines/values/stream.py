@@ -108,7 +108,7 @@ def _describe(cls: Any) -> tuple[Shape, dict[str, Any], bool, bool]:
         )
     try:
         fields = fields_of(cls) if is_record(cls) else ()
-    except (NameError, KeyError):  # Such a class cannot be declared, which its header reports.
+    except NameError:  # Such a class cannot be declared, which its header reports.
         fields = ()
     later = {each.name: each.fixed_default() for each in fields if each.since > 1}
     return shape, later, is_immutable_class(cls), has_identity(shape.cls)

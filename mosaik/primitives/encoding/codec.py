@@ -221,10 +221,10 @@ def _analyse(of: Any) -> _Analysis:
 class Codec(Generic[T]):
     """Encodes and decodes values of one type. Failures raise `CodecError`.
 
-    The type may contain anything that msgspec supports, `Digest`, Pydantic models, unions of dataclasses,
-    attrs classes and models, and fields marked with `Since`. An encoded value of more than `limit` bytes
-    raises `FrameTooLarge`. If `strict`, `decode` refuses a field that the type lacks, at any depth; otherwise
-    it may drop it. A missing field gets its default either way.
+    The type may contain anything that msgspec supports except attrs classes, and also `Digest`, Pydantic
+    models, unions of dataclasses and models, and fields marked with `Since`. An encoded value of more than
+    `limit` bytes raises `FrameTooLarge`. If `strict`, `decode` refuses a field that the type lacks, at any
+    depth; otherwise it may drop it. A missing field gets its default either way.
     """
 
     def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024, strict: bool = False) -> None:
@@ -234,8 +234,6 @@ class Codec(Generic[T]):
             decode, self._to_wire, self._to_canonical = self._analyse()
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
-        except KeyError as error:  # msgspec 0.22, for an attrs field without an annotation
-            raise CodecError(f"{of!r} cannot be encoded: annotate the field {error}") from error
         except RecursionError as error:
             raise CodecError(
                 f"{of!r} cannot be encoded: it contains a recursive type alias; let the recursion pass "

@@ -43,7 +43,7 @@ def require_encodable(of: Any) -> None:
     try:
         Codec[Any](of)
     except CodecError as error:
-        if isinstance(error.__cause__, KeyError | RecursionError):
+        if isinstance(error.__cause__, RecursionError):
             raise  # msgspec cannot inspect the parts either
         places = annotations_within(of)
         for check in (_unknown_class, _rejected):
@@ -109,12 +109,6 @@ def _lossy(part: Any) -> str:
         for member in get_args(part):
             if (get_origin(member) or member) not in _PLAIN:
                 return f"in a union with Any, {member!r} arrives as plain data; remove Any from the union"
-    for attribute in getattr(cls, "__attrs_attrs__", ()):
-        if attribute.name.startswith("_"):
-            return (
-                f"the private attrs field {cls.__name__}.{attribute.name} is not encoded; rename it "
-                "without the underscore"
-            )
     if is_record(cls) and _is_compared_by_identity(cls):
         return (
             f"{cls.__name__} is compared by identity, so no value would arrive equal; remove eq=False or "

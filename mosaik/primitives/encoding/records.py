@@ -1,14 +1,13 @@
-"""One view of the classes that have fields: structs, dataclasses, attrs classes, Pydantic models,
-named tuples and typed dicts. `Since` marks a field that a later machine version added.
+"""One view of the classes that have fields: structs, dataclasses, Pydantic models, named tuples and
+typed dicts. `Since` marks a field that a later machine version added.
 
-Pydantic and attrs are optional. Their classes are recognized by their attributes, without an import.
+Pydantic is optional. Its classes are recognized by their attributes, without an import.
 """
 
 from __future__ import annotations
 
 import copy
 import dataclasses
-import sys
 import typing
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ from msgspec import NODEFAULT
 
 from mosaik.errors import ConfigError
 
-_OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
+_OBJECT_MARKS: Final = ("__dataclass_fields__", "__pydantic_fields_set__")
 _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
 
 
@@ -102,7 +101,7 @@ def is_model(cls: Any) -> bool:
 
 
 def is_object_class(cls: Any) -> bool:
-    """Return True for a dataclass, an attrs class or a Pydantic model."""
+    """Return True for a dataclass or a Pydantic model."""
     return isinstance(cls, type) and any(hasattr(cls, mark) for mark in _OBJECT_MARKS)
 
 
@@ -119,7 +118,7 @@ def is_frozen(cls: Any) -> bool:
         return bool(cls.model_config.get("frozen"))
     if made := getattr(cls, "__dataclass_params__", None):
         return bool(made.frozen and cls.__eq__ is not object.__eq__)
-    return cls.__setattr__.__name__ == "_frozen_setattrs" and cls.__eq__ is not object.__eq__
+    return False
 
 
 @lru_cache(maxsize=1024)
@@ -144,8 +143,6 @@ def fields_of(cls: Any) -> tuple[RecordField, ...]:
             )
             for each in dataclasses.fields(cls)
         )
-    if hasattr(cls, "__attrs_attrs__"):
-        return tuple(_attrs_field(each, hints[each.name]) for each in cls.__attrs_attrs__)
     defaults = getattr(cls, "_field_defaults", {})
     return tuple(
         RecordField(name, hints.get(name, Any), defaults.get(name, NODEFAULT))
@@ -156,17 +153,6 @@ def fields_of(cls: Any) -> tuple[RecordField, ...]:
 
 def _given(default: Any) -> Any:
     return NODEFAULT if default is dataclasses.MISSING else default
-
-
-def _attrs_field(attribute: Any, annotation: Any) -> RecordField:
-    attr, default = sys.modules["attr"], attribute.default
-    if isinstance(default, attr.Factory):
-        # A default that is computed from other fields is always encoded, so it counts as none.
-        factory = NODEFAULT if default.takes_self else default.factory
-        return RecordField(attribute.name, annotation, factory=factory)
-    return RecordField(
-        attribute.name, annotation, NODEFAULT if default is attr.NOTHING else default
-    )
 
 
 def _model_fields(cls: Any) -> Iterator[RecordField]:
@@ -202,13 +188,10 @@ def build_model(cls: Any, values: dict[str, Any], fields_set: set[str]) -> Any:
 
 
 def build_object(cls: Any, values: dict[str, Any]) -> Any:
-    """Create an instance of a dataclass or attrs class from all its fields, as msgspec does."""
+    """Create an instance of a dataclass from all its fields, as msgspec does."""
     instance = object.__new__(cls)
     for name, value in values.items():
         object.__setattr__(instance, name, value)
-    if hasattr(cls, "__attrs_attrs__"):
-        sys.modules["attr"].validate(instance)
-    for hook in ("__post_init__", "__attrs_post_init__"):
-        if hasattr(instance, hook):
-            getattr(instance, hook)()
+    if hasattr(cls, "__post_init__"):
+        cls.__post_init__(instance)
     return instance

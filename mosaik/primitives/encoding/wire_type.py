@@ -48,8 +48,12 @@ _VALIDATED: Final[dict[str, Any]] = {
 def wire_type(of: Any) -> Any:
     """Return the type that msgspec decodes for `of`. It is `of` itself if that needs no stand-in.
 
-    Raise `TypeError`, with a remedy, if a model cannot be replicated.
+    Raise `TypeError`, with a remedy, if a class cannot be replicated.
     """
+    for _, part in annotations_within(of):
+        # msgspec accepts such a class, but silently drops its private fields.
+        if hasattr(cls := class_in(part), "__attrs_attrs__"):
+            raise TypeError(f"{cls.__name__} is an attrs class; make it a dataclass or a struct")
     return _Translator().translate(of)
 
 
@@ -59,7 +63,7 @@ def original_of(cls: Any) -> Any:
 
 
 def union_member(of: Any, class_name: str) -> Any:
-    """Return the dataclass, attrs class or model of a union that has this name, or else the union."""
+    """Return the dataclass or model of a union that has this name, or else the union."""
     for member in union_members(of):
         if is_object_class(cls := class_in(member)) and cls.__name__ == class_name:
             return member

@@ -10,7 +10,6 @@ from enum import Enum
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
-import attrs
 import msgspec
 import pytest
 from msgspec.msgpack import decode, encode
@@ -87,7 +86,7 @@ class Reserve:
     seat: Seat
 
 
-@attrs.define
+@dataclass
 class Release:
     row: int
 
