@@ -68,9 +68,7 @@ def test_cluster_test_of_the_upgrade_page_passes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
-    tmp_path: Path,
-) -> None:
+def test_nondeterministic_machine_is_reported_with_the_differing_states(tmp_path: Path) -> None:
     bank = write(tmp_path)
     text = bank.read_text()
     assert ORIGINAL in text
@@ -78,15 +76,13 @@ def test_nondeterministic_machine_is_reported_with_the_diverging_entry(
     bank.write_text("import random\n\n" + text.replace(ORIGINAL, BROKEN))
     done = run(tmp_path, "-k", "balances_are_never_stale")
     assert done.returncode == 1, done.stdout
-    assert "the replicas diverge at entry " in done.stdout
-    assert "Bank.pay(payer='bank', payee='account-" in done.stdout
-    assert "the results agree, and the states differ in accounts" in done.stdout
-    shown = set(re.findall(r"    accounts = (\{.*\})$", done.stdout, re.MULTILINE))
+    assert "the replicas differ in accounts" in done.stdout
+    shown = set(re.findall(r"node-\d: accounts = (\{.*\})$", done.stdout, re.MULTILINE))
     assert len(shown) > 1, "the states are shown, and differ"
 
 
 @pytest.mark.slow
-def test_failed_assertion_gets_a_note_with_the_diverging_entry(tmp_path: Path) -> None:
+def test_failed_assertion_gets_a_note_with_the_differing_states(tmp_path: Path) -> None:
     """The page's own assertion fails first: it comes before the comparison."""
     bank = write(tmp_path)
     text, paid = bank.read_text(), "+ amount\n"
@@ -97,5 +93,5 @@ def test_failed_assertion_gets_a_note_with_the_diverging_entry(tmp_path: Path) -
     assert done.returncode == 1, done.stdout
     assert re.search(r"^E +assert \d+ == 70$", done.stdout, re.MULTILINE)
     assert re.search(
-        r"^E +the replicas diverge at entry \d+, Bank.pay\(", done.stdout, re.MULTILINE
+        r"^E +after entry \d+, the replicas differ in accounts$", done.stdout, re.MULTILINE
     )

@@ -44,7 +44,6 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 @click.option("--events", is_flag=True, help="Print events to standard output as JSON lines.")
 @click.option("--control", is_flag=True, hidden=True, help="Serve requests on standard input.")
 @click.option("--parent", type=int, hidden=True, help="Exit when the process with this id exits.")
-@click.option("--apply-trace", is_flag=True, hidden=True, help="Record every applied command.")
 def node(config_file: str | None, parent: int | None, **options: Any) -> None:
     """Run a node of the configured groups until SIGTERM or SIGINT.
 
@@ -76,5 +75,5 @@ def node(config_file: str | None, parent: int | None, **options: Any) -> None:
         "logging.format": options["log_format"],
         "logging.level": options["log_level"],
     }
-    flags = {name: options[name] for name in ("events", "control", "apply_trace")}
-    run_node(partial(load_config, config_file, arguments), **flags)
+    load = partial(load_config, config_file, arguments)
+    run_node(load, events=options["events"], control=options["control"])

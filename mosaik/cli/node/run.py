@@ -75,7 +75,7 @@ def configure_logging(settings: LoggingSection) -> None:
     logging.captureWarnings(capture=is_json)
 
 
-def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_trace: bool) -> None:
+def run_node(load: Callable[[], Config], *, events: bool, control: bool) -> None:
     """Set up logging and run a node until it stops. ``load`` is called again on SIGHUP."""
     config = load()
     # Each client takes a file descriptor, and the usual soft limit is only 1,024.
@@ -89,7 +89,7 @@ def run_node(load: Callable[[], Config], *, events: bool, control: bool, apply_t
     try:
         report = writer.report if writer is not None else _log_event
         with _log_failure() if config.logging.format == "json" else _log_fatal_error_once():
-            run_async(_serve(config, report, reload=load, control=control, apply_trace=apply_trace))
+            run_async(_serve(config, report, reload=load, control=control))
     finally:
         if writer is not None:
             writer.close()
@@ -143,12 +143,7 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
 
 
 async def _serve(
-    config: Config,
-    report: ReportEvent,
-    *,
-    reload: Callable[[], Config],
-    control: bool,
-    apply_trace: bool,
+    config: Config, report: ReportEvent, *, reload: Callable[[], Config], control: bool
 ) -> None:
     """Join the configured groups, and run until a signal arrives or one of them fails."""
     stop, renew = asyncio.Event(), asyncio.Event()
@@ -162,10 +157,6 @@ async def _serve(
     )
     if len({key.lineage for key in keys}) < len(keys):
         raise ConfigError("two groups have the same key; run `mosaik key generate` for each group")
-    if apply_trace and config.network.data_dir is not None:
-        from mosaik.testing.checks.apply_trace import trace_machine
-
-        machines = (trace_machine(machines[0], config.network.data_dir), *machines[1:])
     gc.collect()  # takes 15 ms, so do it before any peer depends on this node
     async with Network(config=config) as network:
         report("listening", peer=str(network.peer), addresses=list(network.addresses))

@@ -91,14 +91,15 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         op: ``execute`` and ``query`` take a command or a query as ``value``. ``status`` returns the
             leader, the log position and the machine version. ``upgrade`` calls `Group.upgrade`.
-            ``wait_applied`` waits until the applied index reaches ``value``.
+            ``wait_applied`` waits until the applied index reaches ``value``. ``state`` describes the
+            machine's attributes after all committed entries.
         value: The argument, in msgspec's JSON encoding.
         class_name: The class of ``value``, which selects a member of a union that has no tags.
         strong: Whether a query must be linearizable.
     """
 
     id: int
-    op: Literal["execute", "query", "wait_applied", "status", "upgrade"]
+    op: Literal["execute", "query", "wait_applied", "status", "state", "upgrade"]
     value: msgspec.Raw = msgspec.Raw(b"null")
     class_name: str = ""
     strong: bool = True
@@ -161,6 +162,8 @@ async def _perform(
         case "wait_applied":
             index = msgspec.json.decode(request.value, type=int)
             return int(await group.when().committed().reaches(index))
+        case "state":
+            return await _describe_state(group, machine)
         case "upgrade":
             return await group.upgrade()
         case "status":
@@ -171,3 +174,13 @@ async def _perform(
                 "log_position": tuple(map(int, group.log_position)),
                 "machine_version": group.machine_version,
             }
+
+
+async def _describe_state(group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any]) -> Any:
+    from mosaik.testing.checks.agreement import describe_state  # Only tests send this request.
+
+    running = group._running  # pyright: ignore[reportPrivateUsage]
+    while True:
+        await running.requests.catch_up()
+        if not running.host.applier.is_suspended:  # A restore may have begun since the barrier.
+            return msgspec.to_builtins(describe_state(machine, running.host.applier.applied))

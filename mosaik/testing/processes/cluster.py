@@ -66,11 +66,10 @@ class Cluster:
             import the classes of its results and rejections.
         network: The network name.
         wrapper: A command prefix for each node, such as `strace -D` with a fault to inject.
-        instrumented: Enable `partition`, `cut`, `disk` and `assert_replicas_agree`. The nodes then
-            connect through a proxy in this process, their stores accept injected faults, and they
-            trace every applied command. If the `async with` block raises and the replicas have
-            diverged, a note on the exception says where. Requires that all of 127.0.0.0/8 is local,
-            as on Linux.
+        instrumented: Enable `partition`, `cut` and `disk`. The nodes then connect through a proxy
+            in this process, their stores accept injected faults, and each has its own hash seed. If
+            the `async with` block raises and the replicas differ, a note on the exception says how.
+            Requires that all of 127.0.0.0/8 is local, as on Linux.
         path: Extra directories from which the nodes import modules.
 
     Attributes:
@@ -148,11 +147,9 @@ class Cluster:
             "listen": address,
             "bootstrap": [other for other in self.addresses if other != address],
         }
-        options: list[str] = []
         if self.instrumented:
             if not is_memory_url(url):  # An in-memory store has no disk to fail.
                 url = f"switched+{url}"
-            options = ["--apply-trace"]
             network |= {
                 "listen": self._listen_addresses[number - 1],
                 "advertise": [address],
@@ -161,7 +158,7 @@ class Cluster:
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
         python = [*wrapper, sys.executable]
-        return ClusterNode(name, self.directory, address, url, settings, python, options, environ)
+        return ClusterNode(name, self.directory, address, url, settings, python, environ)
 
     def _make_proxy(self) -> ProxyThread:
         names = [node.name for node in self.nodes]

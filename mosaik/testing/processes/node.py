@@ -52,7 +52,6 @@ class ClusterNode:
         storage: str,
         settings: dict[str, Any],
         python: Sequence[str] = (sys.executable,),
-        options: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
     ) -> None:
         self.name: Final = name
@@ -63,7 +62,7 @@ class ClusterNode:
         self._config_file = directory / f"{name}.toml"
         self._peer: PeerId | None = None
         command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
-        command += ["--events", "--control", "--parent", str(os.getpid()), *options]
+        command += ["--events", "--control", "--parent", str(os.getpid())]
         log = directory / f"{name}.log"
         self.process: Final = Process(command, log=log, environ=environ)
 

@@ -25,7 +25,7 @@ from mosaik.testing import (
     assert_nothing_lost,
     assert_replicas_agree,
 )
-from mosaik.testing.checks.apply_trace import RESTORED, read_traces
+from mosaik.testing.checks import agreement
 from mosaik.testing.processes import proxy
 
 FAST: dict[str, Any] = {
@@ -53,8 +53,8 @@ def make_cluster(directory: Path, **options: Any) -> Cluster:
 async def assert_no_loss(cluster: Cluster, recorder: Recorder) -> None:
     for node in cluster.nodes:
         await node.wait_applied(recorder.acknowledged[-1].index)
-    assert await assert_replicas_agree(cluster) >= len(recorder.acknowledged)
-    assert await assert_replicas_agree(cluster.nodes[:2]) >= len(recorder.acknowledged)
+    assert await assert_replicas_agree(cluster) >= recorder.acknowledged[-1].index
+    assert await assert_replicas_agree(cluster.nodes[:2]) >= recorder.acknowledged[-1].index
     await cluster.kill()
     assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(COMMANDS))
 
@@ -208,21 +208,18 @@ async def test_set_order_divergence_is_found_despite_fixed_hash_seed(
     ) as cluster:
         leader = await cluster.leader()
         await cluster.wait_online()
-        await leader.execute(Counter.Increment(1))
-        assert await assert_replicas_agree(cluster) == 1
+        index, _ = await leader.execute(Counter.Increment(1))
+        assert await assert_replicas_agree(cluster) >= index
         index, _ = await leader.execute(Counter.Increment(7))
-        await leader.execute(Counter.Increment(2))
         await leader.restart()  # The node replays its log.
         with pytest.raises(ReplicasDiffer) as error:
             await assert_replicas_agree(cluster)
-    assert (error.value.index, error.value.parts) == (index, ["order"])
-    assert f"the replicas diverge at entry {index}, _Increment(by=7): " in str(error.value)
+    assert error.value.index >= index
+    assert error.value.parts == ["order"]
 
 
 @pytest.mark.slow
-async def test_exception_on_one_node_is_reported_as_divergence(
-    tmp_path: Path,
-) -> None:
+async def test_exception_on_one_node_ends_only_that_node(tmp_path: Path) -> None:
     """That node exits. The other two continue and agree."""
     (tmp_path / "partial.py").write_text(
         "import sys\n"
@@ -237,19 +234,15 @@ async def test_exception_on_one_node_is_reported_as_divergence(
         await cluster.wait_online()
         one, two, _ = cluster.nodes
         index, _ = await one.execute(Counter.Increment(7))
-        with pytest.raises(ReplicasDiffer, match=r"node-2 raised LookupError\('seven'\)") as error:
-            await assert_replicas_agree(cluster)
-        assert error.value.index == index
         assert await two.process.wait() == 1
-        with pytest.raises(ReplicasDiffer):
-            await assert_replicas_agree(cluster)
+        assert await assert_replicas_agree(cluster) >= index
         text = (cluster.directory / "node-2.log").read_text()
     assert f"Partial raised LookupError while it applied entry {index}: seven" in text
     assert "partial.py" in text, "the log must include the application's traceback"
 
 
 @pytest.mark.slow
-async def test_divergence_from_earlier_run_is_reported_and_noted_on_error(tmp_path: Path) -> None:
+async def test_divergence_after_replay_is_reported_and_noted_on_error(tmp_path: Path) -> None:
     """A replay that differs changes what was acknowledged."""
     (tmp_path / "fickle.py").write_text(
         "import pathlib\n"
@@ -259,22 +252,23 @@ async def test_divergence_from_earlier_run_is_reported_and_noted_on_error(tmp_pa
         "        lapsed = pathlib.Path(__file__).with_name('lapsed').exists()\n"
         "        return 0 if lapsed else super().apply(command, context)\n"
     )
-    options: dict[str, Any] = {"nodes": 1, "machine": "fickle:Fickle", "path": [tmp_path]}
+    options: dict[str, Any] = {"nodes": 2, "machine": "fickle:Fickle", "path": [tmp_path]}
 
     async def restarted() -> None:
         async with make_cluster(tmp_path, **options) as cluster:
             node = await cluster.leader()
             await node.execute(Counter.Increment(7))
+            await assert_replicas_agree(cluster)
             (tmp_path / "lapsed").touch()
             await node.restart()
-            with pytest.raises(ReplicasDiffer, match="node-1 before restart 1 returned 7"):
+            with pytest.raises(ReplicasDiffer, match=f"{node.name}: _value = 0"):
                 await assert_replicas_agree(cluster)
             raise AssertionError("seven is gone")
 
     with pytest.raises(AssertionError, match="seven is gone") as error:
         await restarted()
     (note,) = error.value.__notes__
-    assert "_Increment(by=7): the results differ, and the states differ in _value" in note
+    assert "the replicas differ in _value" in note
 
 
 @pytest.mark.slow
@@ -400,8 +394,24 @@ async def test_replicas_are_compared_across_a_restore(tmp_path: Path, error: int
             executed += 1
         await follower.restart()
         if error:
-            with pytest.raises(ReplicasDiffer, match=f"{follower.name} restored a snapshot that"):
+            with pytest.raises(ReplicasDiffer, match=f"{follower.name}: _value = {executed + 1}"):
                 await assert_replicas_agree(cluster)
         else:
-            assert await assert_replicas_agree(cluster) == executed
-        assert RESTORED in read_traces(follower.data_dir)[-1]
+            assert await assert_replicas_agree(cluster) >= executed
+
+
+@pytest.mark.slow
+async def test_agreement_check_waits_for_a_partitioned_node_and_then_times_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with make_cluster(tmp_path) as cluster:
+        await cluster.wait_online()
+        leader = await cluster.leader()
+        cluster.partition([next(node for node in cluster if node is not leader)])
+        index, _ = await leader.execute(Map.Insert("a", "1"))
+        with monkeypatch.context() as patch:
+            patch.setattr(agreement, "DEFAULT_TIMEOUT", 2.0)
+            with pytest.raises(TimeoutError, match="heal all partitions"):
+                await assert_replicas_agree(cluster)
+        cluster.heal()
+        assert await assert_replicas_agree(cluster) >= index

@@ -9,11 +9,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import ConfigError
-from mosaik.machines import ApplyContext
-from mosaik.primitives.position import Cursor
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed, assert_replicas_agree
-from mosaik.testing.checks.agreement import first_difference
-from mosaik.testing.checks.apply_trace import read_traces, trace_machine
 from tests.testing.processes.shop import Basket, Buy, Item, Sell, Stock, StockV2
 
 SHOP = "tests.testing.processes.shop"
@@ -24,36 +20,9 @@ OPTIONS: dict[str, Any] = {
 }
 
 
-def context(index: int, version: int) -> ApplyContext:
-    return ApplyContext(Cursor(1, index), 0, bytes(32), 0, version)
-
-
 def test_cluster_refuses_a_wrong_number_of_machines(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="2 machines were given for 3 nodes"):
         Cluster(tmp_path, machine=[V1, V2])
-
-
-def test_traces_are_compared_within_a_version_and_not_across_a_migration(tmp_path: Path) -> None:
-    for name in ("old", "new", "restored", "wrong"):
-        (tmp_path / name).mkdir()
-    old = trace_machine(Stock(), tmp_path / "old")
-    new, restored, wrong = (
-        trace_machine(StockV2(), tmp_path / name) for name in ("new", "restored", "wrong")
-    )
-    for machine, item in (old, "bolt"), (new, "bolt"), (wrong, "nut"):
-        add = Stock.add if machine is old else StockV2.add
-        machine.apply(add(Item(name=item)), context(1, version=1))
-    new.migrate(2)
-    restored.restore(new.snapshot())
-    for machine in new, restored:
-        machine.apply(StockV2.add(Item(name="nut")), context(3, version=2))
-    for machine in old, new, restored, wrong:
-        machine.reset()  # closes the trace
-
-    traces = {path.name: read_traces(path)[-1] for path in tmp_path.iterdir()}
-    assert "states differ in items" in str(first_difference(traces))
-    del traces["wrong"]
-    assert first_difference(traces) is None
 
 
 @pytest.mark.slow

@@ -374,7 +374,7 @@ async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_nam
 
 
 @pytest.mark.slow
-async def test_instrumented_processes_void_a_command_and_their_traces_agree(tmp_path: Path) -> None:
+async def test_instrumented_processes_void_a_command_and_their_states_agree(tmp_path: Path) -> None:
     machine, root = "tests.groups.runtime.machine.test_failures:Ledger", Path(__file__).parents[4]
     async with Cluster(tmp_path, machine=machine, path=[root], instrumented=True) as cluster:
         await cluster.wait_online()
