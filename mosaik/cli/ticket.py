@@ -1,24 +1,16 @@
-"""``mosaik ticket``: issue and verify tickets, which are JSON Web Tokens."""
+"""``mosaik ticket``: issue tickets, which are JSON Web Tokens."""
 
 from __future__ import annotations
 
 import json
-import sys
-import time
-from datetime import UTC, datetime
-from os.path import isfile
 from pathlib import Path
 from typing import Any
 
 import click
 
-from mosaik.cli.options import group_access_option, json_option, parse_duration
-from mosaik.cli.output import printable
-from mosaik.errors import ConfigError, InvalidTicket
-from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.peer import PeerEntry, PeerVersion
-from mosaik.tickets import Jwt, JwtTicketBuilder, load_signing_key, load_verifying_key
-from mosaik.tickets.token import MAX_TOKEN
+from mosaik.cli.options import group_access_option, parse_duration
+from mosaik.primitives.ids import PeerId
+from mosaik.tickets import JwtTicketBuilder, load_signing_key
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 
@@ -34,7 +26,7 @@ def _parse_peer(_: click.Context, __: click.Parameter, value: str) -> PeerId:
 
 @click.group()
 def ticket() -> None:
-    """Issue and verify tickets.
+    """Issue tickets.
 
     A ticket is a signed JSON Web Token. A node presents it to join a group that requires one.
     """
@@ -82,84 +74,8 @@ def issue(
     click.echo(builder.build(peer).data.decode())
 
 
-@ticket.command()
-@click.argument("token")
-@click.option(
-    "--key",
-    "key_files",
-    type=_file,
-    multiple=True,
-    required=True,
-    help="Verifying key file; repeatable.",
-)
-@click.option(
-    "--peer",
-    callback=_parse_peer,
-    required=True,
-    help="Peer id of the node that presents the ticket.",
-)
-@click.option("--issuer", "issuers", multiple=True, help="Accepted issuer; repeatable.")
-@click.option("--audience", "audiences", multiple=True, help="Accepted audience; repeatable.")
-@click.option("--allow-non-expiring", is_flag=True, help="Accept a ticket that never expires.")
-@json_option
-@group_access_option
-def verify(
-    token: str,
-    key_files: tuple[Path, ...],
-    peer: PeerId,
-    issuers: tuple[str, ...],
-    audiences: tuple[str, ...],
-    allow_non_expiring: bool,
-    as_json: bool,
-    allow_group_access: bool,
-) -> None:
-    """Verify TOKEN as a node would.
-
-    Pass - to read the token from standard input. Exits with status 1 if the ticket is rejected.
-    """
-    first, *others = (
-        load_verifying_key(path, allow_group_access=allow_group_access) for path in key_files
-    )
-    validator = Jwt.with_key(first)
-    for other in others:
-        validator = validator.add_key(other)
-    for issuer in issuers:
-        validator = validator.allow_issuer(issuer)
-    for audience in audiences:
-        validator = validator.allow_audience(audience)
-    if allow_non_expiring:
-        validator = validator.allow_non_expiring()
-    entry = PeerEntry(network=Digest.zero(), version=PeerVersion(0, 0), peer=peer)
-    try:
-        expiry = validator.validate(_read_token(token), entry, time.time())
-    except InvalidTicket as error:
-        report: dict[str, Any] = {"valid": False, "reason": error.reason}
-        line = f"rejected: {printable(error.reason)}"
-    else:
-        never = expiry.is_never
-        report = {"valid": True, "expires": None if never else expiry.seconds}
-        line = "valid, never expires" if never else f"valid until {_format_time(expiry.seconds)}"
-    click.echo(json.dumps(report, indent=2) if as_json else line)
-    if not report["valid"]:
-        raise click.exceptions.Exit(1)
-
-
-def _read_token(token: str) -> bytes:
-    if isfile(token):
-        raise ConfigError(
-            f"{token} is a file; pass the token itself, or pass - and redirect the file "
-            "to standard input"
-        )
-    text = sys.stdin.read(MAX_TOKEN + 2) if token == "-" else token  # noqa: S105 - no password
-    return text.strip().encode()
-
-
 def _json_or_text(value: str) -> Any:
     try:
         return json.loads(value)
     except ValueError:
         return value
-
-
-def _format_time(seconds: float) -> str:
-    return datetime.fromtimestamp(seconds, UTC).isoformat(sep=" ", timespec="seconds")

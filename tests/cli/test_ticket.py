@@ -1,8 +1,7 @@
-"""``mosaik key`` and ``mosaik ticket``: from generating a key to verifying a ticket."""
+"""``mosaik key`` and ``mosaik ticket``: from generating a key to issuing a ticket."""
 
 from __future__ import annotations
 
-import io
 import json
 from pathlib import Path
 
@@ -10,8 +9,11 @@ import jwt
 import pytest
 
 from mosaik.cli import main
+from mosaik.errors import InvalidTicket
 from mosaik.groups import GroupKey
-from mosaik.primitives.peer import SecretKey
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
+from mosaik.tickets import Jwt, load_verifying_key
 
 Capsys = pytest.CaptureFixture[str]
 PEER = SecretKey.from_bytes(bytes(range(32))).peer.hex()
@@ -36,12 +38,16 @@ def test_issued_ticket_can_be_verified(kind: str, tmp_path: Path, capsys: Capsys
     shown = jwt.decode(token, options={"verify_signature": False})
     assert (shown["iss"], shown["sub"], shown["role"], shown["level"]) == ("me", PEER, "reader", 3)
     assert shown["exp"] - shown["iat"] == 6 * 3600
-    judge = ["ticket", "verify", token, "--key", public]
-    assert run_cli(capsys, *judge, "--peer", PEER, "--issuer", "me").startswith("valid until 2")
-    assert "rejected" in run_cli(capsys, *judge, "--peer", OTHER, status=1)
-    assert "rejected" in run_cli(capsys, *judge, "--peer", PEER, "--issuer", "you", status=1)
-    report = json.loads(run_cli(capsys, *judge, "--peer", OTHER, "--json", status=1))
-    assert report["valid"] is False
+    validator = Jwt.with_key(load_verifying_key(public)).allow_issuer("me")
+
+    def validate(peer: str) -> float:
+        peer_id = PeerId.from_bytes(bytes.fromhex(peer))
+        entry = PeerEntry(network=Digest.zero(), version=PeerVersion(0, 0), peer=peer_id)
+        return validator.validate(token.encode(), entry, shown["iat"]).seconds
+
+    assert validate(PEER) >= shown["exp"]
+    with pytest.raises(InvalidTicket):
+        validate(OTHER)
 
 
 def test_key_show_omits_secret(tmp_path: Path, capsys: Capsys) -> None:
@@ -77,19 +83,13 @@ def test_key_generate_refuses_existing_file(tmp_path: Path, capsys: Capsys) -> N
     assert "exists" in run_cli(capsys, "key", "generate", path, status=1).lower()
 
 
-def test_invalid_arguments_are_explained(
-    tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_invalid_arguments_are_explained(tmp_path: Path, capsys: Capsys) -> None:
     path = str(tmp_path / "key")
     assert "no public key" in run_cli(
         capsys, "key", "generate", path, "--public", path + "2", status=2
     )
     run_cli(capsys, "key", "generate", path, "--kind", "eddsa", "--public", path + ".pub")
-    verify = ["ticket", "verify", "--key", path + ".pub", "--peer", PEER]
     issue = ["ticket", "issue", "--key", path, "--peer"]
     assert "64 hex digits" in run_cli(capsys, *issue, "invalid", status=2)
     assert "90s, 15m, 6h or 30d" in run_cli(capsys, *issue, PEER, "--expires-in", "soon", status=2)
     assert "NAME=VALUE" in run_cli(capsys, *issue, PEER, "--claim", "x", status=2)
-    monkeypatch.setattr("sys.stdin", io.StringIO("no.token"))
-    assert "rejected: malformed token" in run_cli(capsys, *verify, "-", status=1)
-    assert "is a file; pass the token itself" in run_cli(capsys, *verify, path, status=1)
