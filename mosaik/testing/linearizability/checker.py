@@ -40,7 +40,7 @@ one key's search in memory.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
@@ -116,12 +116,7 @@ class Vacuous(AssertionError):
     """The history exercises too little for its linearizability to mean anything."""
 
 
-def assert_linearizable(
-    history: Iterable[Operation],
-    model: Model[Any] = _MAP,
-    *,
-    progress: Callable[[int], None] | None = None,
-) -> None:
+def assert_linearizable(history: Iterable[Operation], model: Model[Any] = _MAP) -> None:
     """Assert that a history is linearizable. See `check_linearizable` for the arguments.
 
     Raises:
@@ -134,17 +129,12 @@ def assert_linearizable(
     operations = list(history)
     if all(each.ended is None for each in operations):
         raise Vacuous("the history is empty: no operation completed")
-    failures = check_linearizable(operations, model, progress=progress)
+    failures = check_linearizable(operations, model)
     if failures:
         raise NotLinearizable(failures)
 
 
-def check_linearizable(
-    history: Iterable[Operation],
-    model: Model[Any] = _MAP,
-    *,
-    progress: Callable[[int], None] | None = None,
-) -> list[Failure]:
+def check_linearizable(history: Iterable[Operation], model: Model[Any] = _MAP) -> list[Failure]:
     """Check whether a history is linearizable.
 
     The time is linear in the number of operations while few of them are concurrent. In the worst
@@ -153,7 +143,6 @@ def check_linearizable(
     Args:
         history: The operations, in any order. A `History` can be passed directly.
         model: The sequential specification of one key. The default describes `mosaik.machines.Map`.
-        progress: Called after each key is decided, with its number of operations.
 
     Returns:
         An empty list if the history is linearizable. Otherwise a list with the counterexample for
@@ -178,8 +167,6 @@ def check_linearizable(
             except _OutOfSteps:
                 continue
             del by_key[key]
-            if progress is not None:
-                progress(len(operations))
             if failure is not None:
                 return [failure]
     if by_key:

@@ -126,9 +126,7 @@ def test_checker_handles_ten_thousand_operations_on_hundred_keys() -> None:
             each.input.value if isinstance(each.input, Write) else values.get(each.key, ABSENT)
         )
         answered.append(each._replace(output=values[each.key]))
-    seen: list[int] = []
-    assert check_linearizable(answered, Register(), progress=seen.append) == []
-    assert sum(seen) == 10_000
+    assert check_linearizable(answered, Register()) == []
     at = next(n for n in range(9_000, 10_000) if isinstance(answered[n].input, Read))
     answered[at] = answered[at]._replace(output=-1, ended=answered[at].call + 1)
     (failure,) = check_linearizable(answered, Register())
