@@ -1,7 +1,7 @@
 """The application that each member runs: a store, a ledger, and both ends of a stream.
 
-It is the `wrapper` of a `Cluster`, and runs instead of the command that follows it. An instrumented
-``mosaik node`` would not do: it has no streams, and its trace of commands grows without end.
+It is the `wrapper` of a `Cluster`, and runs instead of the command that follows it.
+``mosaik node`` would not do, because it has no streams.
 
 Its events and requests are those of ``mosaik node``, and concern the store. It also reports
 ``progress``. SIGHUP reloads the key, and SIGUSR1 finishes its rotation. It exits on any error.

@@ -7,8 +7,6 @@ from the command line.
 Each `Rule` belongs to a `Guarantee`. The rules kill processes, inject system call errors, simulate
 power failures and corrupt files, always on temporary stores. Those that trace system calls need
 Linux and strace.
-
-`SnapshotStoreConformance` is a smaller kit for snapshot stores.
 """
 
 from __future__ import annotations
@@ -28,7 +26,6 @@ from mosaik.testing.storage.report_card import (
 )
 from mosaik.testing.storage.rule import Guarantee, Rule, rule
 from mosaik.testing.storage.rulebook import rules
-from mosaik.testing.storage.snapshot_conformance import SnapshotStoreConformance
 
 __all__ = [
     "PEER",
@@ -44,7 +41,6 @@ __all__ = [
     "RuleOutcome",
     "RuleResult",
     "RuleViolation",
-    "SnapshotStoreConformance",
     "StorageConformance",
     "check_backend",
     "make_entries",

@@ -11,7 +11,8 @@ import pytest
 
 from mosaik.storage.snapshots import SnapshotStore
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from mosaik.testing.storage import RuleViolation, SnapshotStoreConformance
+from mosaik.testing.storage import RuleViolation
+from tests.storage.snapshots.conformance import SnapshotStoreConformance
 
 
 class KeepsFirstVersion(MemorySnapshotStore):

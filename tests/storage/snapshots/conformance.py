@@ -41,7 +41,7 @@ class SnapshotStoreConformance(ABC):
 
     ```python
     from mosaik.storage.snapshots import open_snapshot_store
-    from mosaik.testing.storage import SnapshotStoreConformance
+    from tests.storage.snapshots.conformance import SnapshotStoreConformance
 
     class TestMine(SnapshotStoreConformance):
         def open_store(self, directory):
