@@ -46,8 +46,8 @@ class SortedItems:
         return bisect_right(self._bounds, key) - 1
 
     def get(self, key: str) -> Item | None:
-        key = sort_key(key)
-        return self._segments[self._number_of(key)].get(key)
+        place = key if key.isascii() else sort_key(key)
+        return self._segments[bisect_right(self._bounds, place) - 1].get(place)
 
     def put(self, key: str, value: bytes, revision: int, lease: int) -> Item | None:
         """Store the next version of a key, and return the item that it replaces."""
