@@ -80,22 +80,10 @@ class PopLast(Write[tuple[bytes, bytes] | None], frozen=True, tag=7):
         return None if key is None else (key, table.put(key, None) or b"")
 
 
-class Combine(Write[None], frozen=True, tag=8):
-    """Make a set the intersection with these keys, or else the symmetric difference."""
-
-    keys: list[bytes]
-    intersect: bool
-
-    def apply(self, table: Table, /) -> None:
-        keys = dict.fromkeys(self.keys)
-        for key in [it for it in table.items if it not in keys] if self.intersect else keys:
-            table.put(key, None if key in table.items else b"")
-
-
 class Table(Contents):
     """Encoded values by encoded key, in insertion order."""
 
-    command_type = Put | PutMany | RemoveMany | Exchange | Clear | SetDefault | PopLast | Combine
+    command_type = Put | PutMany | RemoveMany | Exchange | Clear | SetDefault | PopLast
     row_type = tuple[bytes, bytes]
 
     def __init__(self) -> None:

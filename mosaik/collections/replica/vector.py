@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from mosaik.collections.replica.machine import Contents, Write
@@ -91,59 +91,15 @@ class Truncate(Write[int], frozen=True, tag=6):
         return count
 
 
-class RemoveValue(Write[bool], frozen=True, tag=7):
-    """Remove the first occurrence of a value. The result is True if there was one."""
-
-    value: bytes
-
-    def apply(self, vector: Vector, /) -> bool:
-        if found := self.value in vector.items:
-            vector.items.remove(self.value)
-        vector.has_changed = found
-        return found
-
-
-class Splice(Write[bool], frozen=True, tag=8):
-    """Assign values to a slice, or delete it. The result is False if the slice cannot take them."""
-
-    bounds: tuple[int | None, int | None, int | None]
-    values: list[bytes] | None
-
-    def apply(self, vector: Vector, /) -> bool:
-        items = list(vector.items)
-        try:
-            if self.values is None:
-                del items[slice(*self.bounds)]
-            else:
-                items[slice(*self.bounds)] = self.values
-        except ValueError:
-            return False
-        vector.assign(items)
-        return True
-
-
-class Reverse(Write[None], frozen=True, tag=9):
-    """Reverse the order of the values."""
-
-    def apply(self, vector: Vector, /) -> None:
-        vector.assign(reversed(vector.items))
-
-
 class Vector(Contents):
     """A sequence of encoded values that is fast at both ends."""
 
-    command_type = (
-        Extend | Insert | Replace | Remove | Swap | Truncate | RemoveValue | Splice | Reverse
-    )
+    command_type = Extend | Insert | Replace | Remove | Swap | Truncate
     row_type = bytes
 
     def __init__(self) -> None:
         super().__init__()
         self.items: deque[bytes] = deque()
-
-    def assign(self, values: Iterable[bytes]) -> None:
-        before, self.items = self.items, deque(values)
-        self.has_changed = self.items != before
 
     def has_index(self, index: int) -> bool:
         """Return True if there is a value at `index`. A negative index counts from the end."""
