@@ -22,7 +22,7 @@ def test_check_prints_verdict_for_each_guarantee(capsys: pytest.CaptureFixture[s
         "functional",
         "not",
         "verified",
-        "3",
+        "2",
         "passed,",
         *lines[2].split()[5:],
     ]

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable
-from contextlib import closing
-from typing import Any, Final
+from collections.abc import Callable, Generator
+from contextlib import closing, contextmanager
+from typing import Any, Final, TypeVar
 from unittest.mock import patch
 
 import msgspec
@@ -31,13 +31,19 @@ from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
 from mosaik.testing.storage.rule import Guarantee, Rule
-from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal, assert_raises
+from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
+from mosaik.testing.storage.rulebook.group import _listed
 from mosaik.testing.storage.rulebook.hard_state import _full_hard_state, _replica
-from mosaik.testing.storage.rulebook.identity import _OTHER_PEER
 from mosaik.testing.storage.rulebook.space import _check_way_out
 from mosaik.testing.storage.workload import read_view
 
 _Check = Callable[[RuleContext], None]
+
+E = TypeVar("E", bound=Exception)
+
+#: A peer id other than the kit's.
+_OTHER_PEER: Final = b"x" * 32
+_ALL: Final = 1 << 62
 
 FRAMEWORK_RULES: Final[list[Rule]] = []
 
@@ -50,6 +56,34 @@ def rule(id_: str, guarantee: Guarantee = Guarantee.FUNCTIONAL) -> Callable[[_Ch
         return check
 
     return register
+
+
+@contextmanager
+def assert_raises(kind: type[E], what: str) -> Generator[list[E]]:
+    """Assert that the block `what` raises `kind`. The yielded list then holds the exception."""
+    raised: list[E] = []
+    try:
+        yield raised
+    except kind as error:
+        raised.append(error)
+        return
+    except Exception as error:  # Any other exception is a violation.
+        raise RuleViolation(
+            f"{what} should raise {kind.__name__}, but raised {type(error).__name__}: {error}"
+        ) from error
+    raise RuleViolation(f"{what} should raise {kind.__name__}, but succeeded")
+
+
+@rule("HARD-01")
+def hard_state_is_replaced(context: RuleContext) -> None:
+    """A batch replaces the hard state as a whole, and it is read back exactly as it was written."""
+    log = context.open_log()
+    state = _full_hard_state(log)
+    log.write(WriteBatch(hard_state=state, reset_to=LogId()))
+    assert_equal(log.hard_state, state, "read back")
+    later = make_hard_state(log, term=8, voted_for=None, quarantine=False, acked_positions=())
+    log.write(WriteBatch(hard_state=later))
+    assert_equal(log.hard_state, later, "read back")
 
 
 @rule("HARD-02")
@@ -132,6 +166,20 @@ def empty(context: RuleContext) -> None:
         raise RuleViolation("two new logs have the same store id")
 
 
+@rule("LOG-03")
+def range_bounds(context: RuleContext) -> None:
+    """`get_range` clamps the range to the available entries. An empty or reversed range returns no
+    entries.
+    """
+    log, written = context.open_log(), make_entries(20)
+    log.append(written)
+    log.prune_prefix(5)
+    ranges = (0, 99), (6, 20), (1, 7), (19, _ALL), (8, 8), (6, 5), (21, 30), (0, 5), (9, 3)
+    for first, last in ranges:
+        expected = [entry for entry in written[5:] if first <= entry.index <= last]
+        assert_equal(log.get_range(first, last), expected, f"get_range({first}, {last}) returned")
+
+
 @rule("LOG-06")
 def terms(context: RuleContext) -> None:
     """`term_at` and `term_starts` are correct after every append, truncation and prune."""
@@ -152,6 +200,18 @@ def terms(context: RuleContext) -> None:
     log.append(expected[5:])
     log.prune_prefix(4)
     assert_entries(log, expected[4:], "after pruning", last_id_of(expected[:4]))
+
+
+@rule("LOG-08")
+def overwrite(context: RuleContext) -> None:
+    """A single batch can truncate a conflicting suffix and append its replacement."""
+    log, expected = context.open_log(), make_entries(30, size=500)
+    log.append(expected)
+    for at in (30, 17, 1):
+        run = make_entries(25, last_id_of(expected[: at - 1]), term=100 - at, tag="new")
+        log.write(WriteBatch(truncate_from=at, entries=run))
+        expected = [*expected[: at - 1], *run]
+        assert_entries(log, expected, f"after overwriting the entries from {at}")
 
 
 @rule("LOG-11")
@@ -207,6 +267,29 @@ def snapshot(context: RuleContext) -> None:
     )
 
 
+@rule("BATCH-02")
+def atomic_commit(context: RuleContext) -> None:
+    """A commit of batches for several logs is atomic: if one batch is invalid, no log changes."""
+    store = context.open()
+    logs = [store.log(make_identity(name)) for name in "abc"]
+    runs = [make_entries(5, tag=name) for name in "abc"]
+    store.commit([(log, WriteBatch(entries=run)) for log, run in zip(logs, runs, strict=True)])
+    for log, run in zip(logs, runs, strict=True):
+        assert_entries(log, run, "after a commit of three logs")
+    before = [read_view(log) for log in logs]
+    gap = make_entries(2, last_id_of(runs[2]))[1:]
+    with assert_raises(InvalidBatch, "a commit of two valid batches and one with a gap"):
+        store.commit(
+            [
+                (logs[0], WriteBatch(entries=make_entries(1, last_id_of(runs[0])))),
+                (logs[1], WriteBatch(truncate_from=2)),
+                (logs[2], WriteBatch(entries=gap)),
+            ]
+        )
+    if [read_view(log) for log in logs] != before:
+        raise RuleViolation("a commit was rejected because of one batch, but changed a log")
+
+
 @rule("BATCH-03")
 def invalid_commit(context: RuleContext) -> None:
     """A commit raises `InvalidBatch` if it has two batches for one log, or a batch for another
@@ -233,6 +316,37 @@ def empty_commit(context: RuleContext) -> None:
     log.write(WriteBatch())
     log.store.commit([])
     assert_entries(log, expected, "after empty batches")
+
+
+@rule("GROUP-02")
+def list_logs(context: RuleContext) -> None:
+    """`logs()` lists every log in the store, each with the identity it was created with."""
+    store = context.open()
+    created = [make_identity(name, machine="counter", term=name) for name in "abc"]
+    for each in created:
+        store.log(each)
+    assert_equal(_listed(store), created, "three logs were created, but logs() returns")
+
+
+@rule("GROUP-05")
+def deleted_log_is_closed(context: RuleContext) -> None:
+    """Writing to a deleted log raises `StorageClosed`."""
+    log = context.open_log()
+    log.append(make_entries(30, size=3_000))
+    log.delete()
+    with assert_raises(StorageClosed, "an append to a deleted log"):
+        log.append(make_entries(1, log.last_id))
+
+
+@rule("IDENT-02", Guarantee.KILL_SAFE)
+def one_owner(context: RuleContext) -> None:
+    """A store belongs to the node that created it. Opening it as another node raises
+    `StorageMismatch`.
+    """
+    context.open_log()
+    context.close()
+    with assert_raises(StorageMismatch, "opening another node's store"):
+        context.open(peer=_OTHER_PEER).log(make_identity(peer=_OTHER_PEER))
 
 
 @rule("IDENT-03")
@@ -368,6 +482,20 @@ def closed_store(context: RuleContext) -> None:
     for name, call in calls.items():
         with assert_raises(StorageClosed, f"{name} on a closed store"):
             call()
+
+
+@rule("READ-03")
+def verify_reports_progress(context: RuleContext) -> None:
+    """`verify` reads the whole log and reports its progress in index order."""
+    store = context.open()
+    log = store.log(make_identity())
+    store.verify(log)
+    log.append(make_entries(3_000, size=500))
+    log.prune_prefix(10)
+    reported: list[int] = []
+    store.verify(log, reported.append)
+    if reported != sorted(reported) or reported[-1:] != [3_000]:
+        raise RuleViolation(f"verifying entries 11 to 3000 reported the progress {reported}")
 
 
 @rule("READ-05")

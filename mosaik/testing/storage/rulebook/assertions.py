@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
-from contextlib import contextmanager
-from typing import Any, TypeVar
+from collections.abc import Sequence
+from typing import Any
 
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId
@@ -12,7 +11,6 @@ from mosaik.storage import GroupLog
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.workload import LogView, read_view
 
-E = TypeVar("E", bound=Exception)
 ORIGIN = LogId()
 
 
@@ -57,19 +55,3 @@ def assert_entries(
     for index in (0, last_pruned.index, view.last_id.index + 1):
         if log.get(index) is not None:
             raise RuleViolation(f"{when}: get({index}) returned an entry, expected None")
-
-
-@contextmanager
-def assert_raises(kind: type[E], what: str) -> Generator[list[E]]:
-    """Assert that the block `what` raises `kind`. The yielded list then holds the exception."""
-    raised: list[E] = []
-    try:
-        yield raised
-    except kind as error:
-        raised.append(error)
-        return
-    except Exception as error:  # Any other exception is a violation.
-        raise RuleViolation(
-            f"{what} should raise {kind.__name__}, but raised {type(error).__name__}: {error}"
-        ) from error
-    raise RuleViolation(f"{what} should raise {kind.__name__}, but succeeded")

@@ -1,23 +1,17 @@
-"""BATCH rules: a commit is applied or rejected as a whole."""
+"""BATCH rules: the parts of a batch, and commits to several logs."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from mosaik.errors import InvalidBatch
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage import Capability
-from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
+from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.strace import SYNCS, trace_syscalls
 from mosaik.testing.storage.rule import rule
-from mosaik.testing.storage.rulebook.assertions import (
-    assert_entries,
-    assert_equal,
-    assert_raises,
-)
-from mosaik.testing.storage.workload import read_view
+from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
 
 #: The number of commits over which syncs are counted.
 _COUNTED_COMMITS: Final = 6
@@ -55,29 +49,6 @@ def order_of_parts(context: RuleContext) -> None:
     assert_entries(
         log, run[1:], "after a batch that resets, appends and prunes", last_id_of(run[:1])
     )
-
-
-@rule("BATCH-02")
-def atomic_commit(context: RuleContext) -> None:
-    """A commit of batches for several logs is atomic: if one batch is invalid, no log changes."""
-    store = context.open()
-    logs = [store.log(make_identity(name)) for name in "abc"]
-    runs = [make_entries(5, tag=name) for name in "abc"]
-    store.commit([(log, WriteBatch(entries=run)) for log, run in zip(logs, runs, strict=True)])
-    for log, run in zip(logs, runs, strict=True):
-        assert_entries(log, run, "after a commit of three logs")
-    before = [read_view(log) for log in logs]
-    gap = make_entries(2, last_id_of(runs[2]))[1:]
-    with assert_raises(InvalidBatch, "a commit of two valid batches and one with a gap"):
-        store.commit(
-            [
-                (logs[0], WriteBatch(entries=make_entries(1, last_id_of(runs[0])))),
-                (logs[1], WriteBatch(truncate_from=2)),
-                (logs[2], WriteBatch(entries=gap)),
-            ]
-        )
-    if [read_view(log) for log in logs] != before:
-        raise RuleViolation("a commit was rejected because of one batch, but changed a log")
 
 
 @rule("BATCH-05")

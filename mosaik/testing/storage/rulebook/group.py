@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from mosaik.errors import StorageClosed
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import LogIdentity, Store
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
-from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal, assert_raises
+from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
 
 
 def _listed(store: Store) -> list[LogIdentity]:
@@ -38,16 +37,6 @@ def independent_logs(context: RuleContext) -> None:
         raise RuleViolation("changing one log's term changed the term of another log")
 
 
-@rule("GROUP-02")
-def list_logs(context: RuleContext) -> None:
-    """`logs()` lists every log in the store, each with the identity it was created with."""
-    store = context.open()
-    created = [make_identity(name, machine="counter", term=name) for name in "abc"]
-    for each in created:
-        store.log(each)
-    assert_equal(_listed(store), created, "three logs were created, but logs() returns")
-
-
 @rule("GROUP-03")
 def delete_log(context: RuleContext) -> None:
     """Deleting a log removes only that log. Opening it again creates an empty log with a new store
@@ -60,8 +49,6 @@ def delete_log(context: RuleContext) -> None:
     other.append(expected)
     store_id = log.hard_state.store
     log.delete()
-    with assert_raises(StorageClosed, "an append to a deleted log"):
-        log.append(make_entries(1, log.last_id))
     assert_equal(
         store.logs(), [make_identity("b")], "after one of two logs was deleted, logs() returns"
     )

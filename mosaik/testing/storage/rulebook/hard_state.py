@@ -37,18 +37,6 @@ def _full_hard_state(log: GroupLog[Any]) -> HardState:
     )
 
 
-@rule("HARD-01")
-def replace(context: RuleContext) -> None:
-    """A batch replaces the hard state as a whole, and it is read back exactly as it was written."""
-    log = context.open_log()
-    state = _full_hard_state(log)
-    log.write(WriteBatch(hard_state=state, reset_to=LogId()))
-    assert_equal(log.hard_state, state, "read back")
-    later = make_hard_state(log, term=8, voted_for=None, quarantine=False, acked_positions=())
-    log.write(WriteBatch(hard_state=later))
-    assert_equal(log.hard_state, later, "read back")
-
-
 @rule("HARD-06", Guarantee.KILL_SAFE)
 def reopen(context: RuleContext) -> None:
     """The hard state is unchanged after the store is reopened."""

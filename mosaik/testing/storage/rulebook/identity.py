@@ -1,24 +1,16 @@
-"""IDENT rules: locking, ownership and identity of a store and its logs."""
+"""IDENT rules: a store has one opener, and an older copy of its files is detected."""
 
 from __future__ import annotations
 
 import shutil
-from typing import Final
 
-from mosaik.errors import (
-    CorruptEntry,
-    StorageError,
-    StorageMismatch,
-)
-from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.errors import CorruptEntry, StorageError
+from mosaik.testing.storage.builders import make_entries
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
-from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_raises
+from mosaik.testing.storage.rulebook.assertions import assert_entries
 from mosaik.testing.storage.workload import read_view
-
-#: A peer id other than the kit's.
-_OTHER_PEER: Final = b"x" * 32
 
 
 @rule("IDENT-01", Guarantee.KILL_SAFE)
@@ -40,17 +32,6 @@ def one_opener(context: RuleContext) -> None:
     context.close()
     context.open_in_worker(context.directory).kill()  # Closing the store releases the lock.
     context.open_in_worker(context.directory)  # So does the death of the process.
-
-
-@rule("IDENT-02", Guarantee.KILL_SAFE)
-def one_owner(context: RuleContext) -> None:
-    """A store belongs to the node that created it. Opening it as another node raises
-    `StorageMismatch`.
-    """
-    context.open_log()
-    context.close()
-    with assert_raises(StorageMismatch, "opening another node's store"):
-        context.open(peer=_OTHER_PEER).log(make_identity(peer=_OTHER_PEER))
 
 
 @rule("IDENT-07", Guarantee.CORRUPTION_DETECTING)

@@ -13,7 +13,6 @@ from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import (
     assert_entries,
-    assert_equal,
 )
 from mosaik.testing.storage.workload import read_view
 
@@ -34,20 +33,6 @@ def append(context: RuleContext) -> None:
     for entry in written:
         if (observed := log.get(entry.index)) is None or observed.sealed != entry.sealed:
             raise RuleViolation(f"get({entry.index}) returned {observed}, not the appended entry")
-
-
-@rule("LOG-03")
-def range_bounds(context: RuleContext) -> None:
-    """`get_range` clamps the range to the available entries. An empty or reversed range returns no
-    entries.
-    """
-    log, written = context.open_log(), make_entries(20)
-    log.append(written)
-    log.prune_prefix(5)
-    ranges = (0, 99), (6, 20), (1, 7), (19, _ALL), (8, 8), (6, 5), (21, 30), (0, 5), (9, 3)
-    for first, last in ranges:
-        expected = [entry for entry in written[5:] if first <= entry.index <= last]
-        assert_equal(log.get_range(first, last), expected, f"get_range({first}, {last}) returned")
 
 
 @rule("LOG-04")
@@ -130,18 +115,6 @@ def truncate(context: RuleContext) -> None:
         assert_entries(log, expected, f"after appending new entries at {at}")
     log.truncate(0)
     assert_entries(log, [], "after truncate(0)")
-
-
-@rule("LOG-08")
-def overwrite(context: RuleContext) -> None:
-    """A single batch can truncate a conflicting suffix and append its replacement."""
-    log, expected = context.open_log(), make_entries(30, size=500)
-    log.append(expected)
-    for at in (30, 17, 1):
-        run = make_entries(25, last_id_of(expected[: at - 1]), term=100 - at, tag="new")
-        log.write(WriteBatch(truncate_from=at, entries=run))
-        expected = [*expected[: at - 1], *run]
-        assert_entries(log, expected, f"after overwriting the entries from {at}")
 
 
 @rule("LOG-09")

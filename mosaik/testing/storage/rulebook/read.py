@@ -1,4 +1,4 @@
-"""READ rules: closing, verifying and describing a store."""
+"""READ rules: closing and describing a store."""
 
 from __future__ import annotations
 
@@ -8,20 +8,6 @@ from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
-
-
-@rule("READ-03")
-def verify(context: RuleContext) -> None:
-    """`verify` reads the whole log and reports its progress in index order."""
-    store = context.open()
-    log = store.log(make_identity())
-    store.verify(log)
-    log.append(make_entries(3_000, size=500))
-    log.prune_prefix(10)
-    reported: list[int] = []
-    store.verify(log, reported.append)
-    if reported != sorted(reported) or reported[-1:] != [3_000]:
-        raise RuleViolation(f"verifying entries 11 to 3000 reported the progress {reported}")
 
 
 @rule("READ-04")

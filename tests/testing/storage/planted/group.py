@@ -78,7 +78,7 @@ def components_are_not_stored(original: Original, identity: LogIdentity) -> Any:
     return replace(original(identity), components={})
 
 
-@caught_by("GROUP-03", "an append to a deleted log", DELETE_LOG)
+@caught_by("GROUP-05", "an append to a deleted log", DELETE_LOG)
 def delete_does_nothing(*_: object) -> None:
     """Do nothing."""
 
