@@ -54,14 +54,14 @@ def run(rule: str, backend: BackendUnderTest) -> RuleResult:
 
 def on_redis(settings: str) -> BackendUnderTest:
     skip_without_redis()
-    skip_without_strace("POWER-01")
+    skip_without_strace("POWER-03")
     return BackendUnderTest(URL, server=f"{REDIS} {settings}")
 
 
 @pytest.mark.slow
 def test_redis_that_syncs_every_write_passes_kill_and_power_rules() -> None:
     backend = on_redis(ALWAYS)
-    for rule in ("IDENT-01", "KILL-03", "KILL-04", "POWER-01", "POWER-02"):
+    for rule in ("IDENT-01", "KILL-03", "KILL-04", "POWER-03"):
         result = run(rule, backend)
         assert result.outcome is RuleOutcome.PASSED, result
 
@@ -70,7 +70,7 @@ def test_redis_that_syncs_every_write_passes_kill_and_power_rules() -> None:
 @pytest.mark.parametrize(
     ("settings", "rule", "detail"),
     [
-        (EVERYSEC, "POWER-01", "incr.aof) without a completed sync"),
+        (EVERYSEC, "POWER-03", "Missing: fsync of the file {dir}/server/appendonlydir/"),
         (NO_PERSISTENCE, "KILL-04", "observed the state of step 0"),
     ],
     ids=["everysec", "no persistence"],
@@ -143,4 +143,4 @@ def test_container_verifies_a_kill_but_no_power_loss(
         result = run("KILL-04", backend)
         assert result.outcome is outcome, result
         assert outcome is RuleOutcome.PASSED or "the state of step 0" in result.detail
-        assert run("POWER-01", backend).outcome is RuleOutcome.NOT_VERIFIED
+        assert run("POWER-03", backend).outcome is RuleOutcome.NOT_VERIFIED
