@@ -5,25 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Protocol
 
 #: A function that is called with the amount of work done since its last call, usually in entries.
 ProgressCallback = Callable[[int], None]
+#: Spans one phase of an operation. It takes a label, and the number of entries or None if unknown.
+ProgressTracker = Callable[[str, int | None], AbstractContextManager[ProgressCallback]]
 
 
-class ProgressTracker(Protocol):
-    """A factory of progress displays, one for each phase of an operation."""
-
-    def __call__(
-        self, label: str, total: int | None, unit: str = ..., /
-    ) -> AbstractContextManager[ProgressCallback]:
-        """Span one phase of ``total`` units, or None if unknown. The unit defaults to entries."""
-        ...
-
-
-def no_progress(
-    label: str, total: int | None, unit: str = "entries", /
-) -> AbstractContextManager[ProgressCallback]:
+def no_progress(label: str, total: int | None, /) -> AbstractContextManager[ProgressCallback]:
     """Ignore all progress. This is the default `ProgressTracker`."""
     return nullcontext(ignore_progress)
 

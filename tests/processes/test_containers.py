@@ -194,7 +194,7 @@ def test_missing_prerequisites_are_reported(
     monkeypatch.setenv("PATH", str(tmp_path))
     assert "command `docker` not found" in refusal()
     monkeypatch.setitem(sys.modules, "testcontainers.core.container", None)
-    assert "install mosaik-raft[containers]" in refusal()
+    assert "install testcontainers" in refusal()
 
 
 def test_hanging_tool_times_out(monkeypatch: pytest.MonkeyPatch) -> None:

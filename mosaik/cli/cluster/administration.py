@@ -233,19 +233,10 @@ def _parse_changes(
     return changes
 
 
-def _complete_setting(_context: click.Context, _argument: click.Parameter, text: str) -> list[str]:
-    return [f"{name}=" for name in SETTINGS if name.startswith(text)]
-
-
 @click.command(epilog=f"Names: {', '.join(SETTINGS)}.")
 @with_operator
 @click.argument(
-    "changes",
-    metavar="NAME=VALUE...",
-    nargs=-1,
-    required=True,
-    callback=_parse_changes,
-    shell_complete=_complete_setting,
+    "changes", metavar="NAME=VALUE...", nargs=-1, required=True, callback=_parse_changes
 )
 @json_option
 async def reconfigure(operator: Operator, changes: dict[str, float], as_json: bool) -> None:

@@ -6,7 +6,7 @@ import json
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 import msgspec
@@ -25,6 +25,8 @@ from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import list_groups
 from mosaik.storage.store.verify import Finding
 
+_PAYLOAD_CHARS: Final = 200
+
 
 @click.command()
 @click.argument("url")
@@ -34,14 +36,6 @@ from mosaik.storage.store.verify import Finding
     "--from", "first", type=click.IntRange(1), metavar="INDEX", help="First entry to print."
 )
 @click.option("--to", "last", type=click.IntRange(1), metavar="INDEX", help="Last entry to print.")
-@click.option(
-    "--limit",
-    default=200,
-    show_default=True,
-    type=click.IntRange(1),
-    metavar="CHARS",
-    help="Shorten payloads to this length. Ignored with --json.",
-)
 @encryption_option
 @json_option
 def dump(
@@ -50,13 +44,13 @@ def dump(
     group: str | None,
     first: int | None,
     last: int | None,
-    limit: int,
     as_json: bool,
 ) -> None:
     """Print the entries in the store at URL, one per line.
 
-    Payloads are decoded from MessagePack where possible, and otherwise shown in hex. With --json, each
-    line is a JSON object. The output contains the application's commands, so it may be sensitive.
+    Payloads are decoded from MessagePack where possible, and otherwise shown in hex. Long ones are
+    shortened, except with --json, where each line is a JSON object. The output contains the application's
+    commands, so it may be sensitive.
 
     Exits with status 1 if an entry is corrupt.
     """
@@ -71,7 +65,7 @@ def dump(
                 if as_json:
                     line = json.dumps({"group": group_id.hex(), **entry_fields(item)})
                 else:
-                    line = prefix + format_entry(item, limit)
+                    line = prefix + format_entry(item)
                 # Not click.echo: its flush after every line would take a third of the run time.
                 sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
@@ -108,8 +102,8 @@ def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
         return {**fields, "hex": item.payload.hex()}
 
 
-def format_entry(item: Entry[Any] | Finding | PrunedRange, limit: int) -> str:
-    """Format an entry, or a range of unreadable ones, on one line. See `format_payload` for ``limit``."""
+def format_entry(item: Entry[Any] | Finding | PrunedRange) -> str:
+    """Format an entry, or a range of unreadable ones, on one line."""
     if isinstance(item, PrunedRange):
         return printable(str(item))
     if isinstance(item, Finding):
@@ -119,7 +113,7 @@ def format_entry(item: Entry[Any] | Finding | PrunedRange, limit: int) -> str:
         timestamp = f"{time[:-3]}Z"
     except (OverflowError, ValueError, OSError):
         timestamp = f"{item.time_ms} ms"
-    kind, payload = item.kind.name.lower(), format_payload(item, limit)
+    kind, payload = item.kind.name.lower(), format_payload(item, _PAYLOAD_CHARS)
     return f"{item.index:>8}  term {item.term:<4} {timestamp}  {kind:<8} {payload}".rstrip()
 
 

@@ -32,7 +32,7 @@ _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 _NOT_VERIFIED: Final = 7
 #: The rules of ``--quick``: those that new stores fail most often, and that take at most seconds.
 _QUICK: Final = (
-    *("HARD", "LOG-02", "LOG-07", "LOG-09", "BATCH-01", "GROUP-01", "IDENT-01", "READ-06"),
+    *("LOG-02", "LOG-07", "LOG-09", "BATCH-01", "GROUP-01", "IDENT-01", "READ-06"),
     *("KILL-01", "POWER-05", "ERR-02", "CORR-03"),
 )
 
@@ -65,7 +65,6 @@ _QUICK: Final = (
     is_flag=True,
     help="Test every state that a power failure can leave, instead of a sample. Takes minutes.",
 )
-@click.option("--verbose", is_flag=True, help="Also list the rules that passed.")
 def check(
     url: str,
     *,
@@ -76,7 +75,6 @@ def check(
     waive: Sequence[str],
     seed: int,
     thorough: bool,
-    verbose: bool,
 ) -> None:
     """Run the conformance tests on a backend, and print a report card.
 
@@ -116,7 +114,7 @@ def check(
         summary = {"verdicts": card.verdicts, "unverified": card.unverified, "passed": card.passed}
         click.echo(json.dumps(msgspec.to_builtins(card) | summary, indent=2, default=str))
     else:
-        print_lines(_lines(card, verbose))
+        print_lines(_lines(card))
     if not card.passed:
         raise click.exceptions.Exit(1 if card.failed else _NOT_VERIFIED)
 
@@ -162,7 +160,7 @@ def _hide_warnings() -> Generator[None]:
         logger.setLevel(level)
 
 
-def _lines(card: ReportCard, verbose: bool) -> Generator[str]:
+def _lines(card: ReportCard) -> Generator[str]:
     from mosaik.testing.storage import Guarantee, RuleOutcome
     from mosaik.testing.storage.report_card import NOT_SELECTED
 
@@ -181,10 +179,9 @@ def _lines(card: ReportCard, verbose: bool) -> Generator[str]:
         ):
             summary += f"; {crash_states:,} crash states tested"
         yield f"{guarantee:<22}{card.verdicts[guarantee]:<14}{summary}"
-    hidden: set[RuleOutcome] = set() if verbose else {RuleOutcome.PASSED}
     for outcome in reversed(RuleOutcome):
         for each in card.results:
-            if each.outcome is outcome not in hidden and each.detail != NOT_SELECTED:
+            if each.outcome is outcome is not RuleOutcome.PASSED and each.detail != NOT_SELECTED:
                 yield ""
                 yield f"{outcome}: {each.rule} · {each.statement}"
                 for line in each.detail.splitlines():

@@ -11,7 +11,7 @@ Linux and strace.
 
 from __future__ import annotations
 
-from mosaik.testing.storage.backend import PEER, BackendInContainer, BackendUnderTest
+from mosaik.testing.storage.backend import PEER, BackendUnderTest
 from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.conformance import StorageConformance
 from mosaik.testing.storage.context import RuleContext
@@ -29,7 +29,6 @@ from mosaik.testing.storage.rulebook import rules
 
 __all__ = [
     "PEER",
-    "BackendInContainer",
     "BackendUnderTest",
     "Guarantee",
     "GuaranteeVerdict",

@@ -5,36 +5,30 @@ from __future__ import annotations
 import re
 import signal
 import tempfile
-import time
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from hashlib import blake2s
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
-from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.errors import ConfigError
 from mosaik.storage import Description, Storage, Store
 from mosaik.storage.backends.user.plugin import class_url
 from mosaik.testing.ports import free_ports
 from mosaik.testing.storage.worker.launcher import Launcher, Place
 
-if TYPE_CHECKING:
-    from testcontainers.core.container import DockerContainer
-
 #: The peer id with which the kit opens stores.
 PEER = b"k" * 32
 #: Matches the password in a URL.
 _PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*@")
-#: Seconds for the server in a container to come up.
-_CONTAINER_TIMEOUT: Final = 60.0
 
 
 class BackendUnderTest:
     """A storage backend for the conformance kit to test, given as a URL template.
 
     For a store in local files, `BackendUnderTest("mine://{dir}/store")` is enough. For a store on a
-    server, give the `server` command, or use `BackendInContainer`. For a server that you run
-    yourself, subclass this and override `corrupt`, `kill_server` and `remove`.
+    server, give the `server` command. For a server that you run yourself, such as in a container,
+    subclass this and override `corrupt`, `kill_server` and `remove`.
 
     The kit identifies each store by a directory. The same directory always gives the same URL.
 
@@ -73,28 +67,23 @@ class BackendUnderTest:
         """
         return cls(class_url(f"{store.__module__}:{store.__qualname__}", "{dir}/store"))
 
-    def url(self, directory: Path, query: str = "") -> str:
-        """Return the URL of the store for a directory.
-
-        Args:
-            directory: The directory that identifies the store.
-            query: Extra URL options, such as `map_size=2MiB`.
-        """
+    def url(self, directory: Path) -> str:
+        """Return the URL of the store for a directory."""
         # On a server of its own, a store keeps its name when its files are moved.
         name = "" if self.server else blake2s(str(directory).encode(), digest_size=10).hexdigest()
         text = self.template.replace("{dir}", str(directory)).replace("{name}", f"kit{name}")
         if self.server:
             text = text.replace("{port}", str(self._port(directory)))
-        return text + ("&" if "?" in text else "?") * bool(query) + query
+        return text
 
     def _port(self, directory: Path) -> int:
         if directory not in self._ports:
             self._ports[directory] = free_ports(1)[0]
         return self._ports[directory]
 
-    def place(self, directory: Path, query: str = "") -> Place:
-        """Return what a process needs to open the store for a directory. The arguments are those of `url`."""
-        url = self.url(directory, query)
+    def place(self, directory: Path) -> Place:
+        """Return what a process needs to open the store for a directory."""
+        url = self.url(directory)
         return Place(url, str(directory), self.server, self._ports.get(directory, 0))
 
     @property
@@ -102,15 +91,14 @@ class BackendUnderTest:
         """The URL template with any password masked."""
         return _PASSWORD.sub(r"\1***@", self.template)
 
-    def open(self, directory: Path, *, peer: bytes = PEER, query: str = "") -> Store:
+    def open(self, directory: Path, *, peer: bytes = PEER) -> Store:
         """Open the store for a directory, creating it if necessary.
 
         Args:
             directory: The directory that identifies the store.
             peer: The id of the node that opens it.
-            query: Extra URL options, such as `map_size=2MiB`.
         """
-        return self._launcher.open(self.place(directory, query), peer)
+        return self._launcher.open(self.place(directory), peer)
 
     def stop_servers(self) -> None:
         """Shut down the servers that `open` has started. Close their stores first."""
@@ -159,41 +147,3 @@ class BackendUnderTest:
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.redacted_template!r})"
-
-
-class BackendInContainer(BackendUnderTest):
-    """A backend whose server runs in a testcontainers container, which the kit kills and restarts.
-
-    This verifies that the server survives a kill. The host's page cache survives it too, and the kit
-    cannot trace the server, so power safety and corruption detection remain not verified.
-
-    Args:
-        url: The URL template, with `{name}`. `{host}` and `{port}` are replaced with the address at
-            which the container's first exposed port is published.
-        container: The container. The caller starts it before the first rule runs, and removes it.
-    """
-
-    def __init__(self, url: str, container: DockerContainer) -> None:
-        super().__init__(url)
-        self._container = container
-
-    def url(self, directory: Path, query: str = "") -> str:
-        """Return the URL of the store for a directory. A restart may change the port in it."""
-        host = self._container.get_container_host_ip()
-        exposed = next(iter(self._container.ports)).partition("/")[0]
-        port = self._container.get_exposed_port(int(exposed))
-        return super().url(directory, query).replace("{host}", host).replace("{port}", str(port))
-
-    def kill_server(self) -> bool:
-        """Kill the container, start it again, and wait until a store can be opened."""
-        container = self._container.get_wrapped_container()
-        container.kill()
-        container.wait()
-        container.start()
-        deadline = time.monotonic() + _CONTAINER_TIMEOUT
-        while time.monotonic() < deadline:
-            with suppress(StorageUnavailable):
-                self.describe()
-                break
-            time.sleep(0.1)  # Docker cannot tell when the server is ready.
-        return True

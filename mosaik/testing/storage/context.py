@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.backend import PEER, BackendUnderTest
-from mosaik.testing.storage.builders import make_entries, make_identity
+from mosaik.testing.storage.builders import make_identity
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable
 from mosaik.testing.storage.worker.client import WorkerProcess, start_worker
 
@@ -41,27 +41,18 @@ class RuleContext:
         backend: The backend under test.
         seed: The seed for all random choices. The same seed repeats the same choices.
         thorough: Check every generated crash state instead of a sample.
-        parent: The directory in which to create the temporary directory. The default is the
-            system's.
 
     Attributes:
         directory: The directory of the default store.
         crash_states: The number of crash states that the rule has checked so far.
     """
 
-    def __init__(
-        self,
-        backend: BackendUnderTest,
-        *,
-        seed: int = 0,
-        thorough: bool = False,
-        parent: Path | None = None,
-    ) -> None:
+    def __init__(self, backend: BackendUnderTest, *, seed: int = 0, thorough: bool = False) -> None:
         self.backend = backend
         self.seed = seed
         self.thorough = thorough
         self.crash_states = 0
-        self._scratch = tempfile.TemporaryDirectory(prefix="mosaik-kit-", dir=parent)
+        self._scratch = tempfile.TemporaryDirectory(prefix="mosaik-kit-")
         self.directory = Path(self._scratch.name).resolve() / "default"
         self.directory.mkdir(mode=0o700)
         self._stores: list[Store] = []
@@ -148,13 +139,6 @@ class RuleContext:
         """Raise `error` if the store for a directory, which must have been created, has no files."""
         if not self.backend.files(directory):
             raise error("the store has no local files; let the kit run its server, with --server")
-
-    def make_filled_log(self, count: int, *, size: int = 16) -> GroupLog[Any]:
-        """Open the default log and fill it to `count` entries of `size` bytes, ten per commit."""
-        log = self.open_log()
-        while log.last_id.index < count:
-            log.append(make_entries(min(10, count - log.last_id.index), log.last_id, size=size))
-        return log
 
     def __enter__(self) -> Self:
         return self

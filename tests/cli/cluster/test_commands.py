@@ -209,10 +209,9 @@ async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(sh
         ([], "st", ["status", "storage"]),
         (["member"], "r", ["remove"]),
         (["kv", "put", "key"], "--tt", ["--ttl"]),
-        (["reconfigure"], "max_v", ["max_voters="]),
     ],
 )
-def test_shell_completes_commands_options_and_settings(
+def test_shell_completes_commands_and_options(
     words: list[str], incomplete: str, expected: list[str]
 ) -> None:
     completions = ShellComplete(cli, {}, "mosaik", "").get_completions(words, incomplete)

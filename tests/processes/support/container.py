@@ -103,7 +103,7 @@ def containers(
         from testcontainers.core.container import DockerContainer
         from testcontainers.core.network import Network
     except ImportError as error:
-        raise ConfigError(f"{error}; install mosaik-raft[containers] to use containers") from error
+        raise ConfigError(f"{error}; install testcontainers to use containers") from error
     # Probe with the command first. Docker's library leaks its socket if no engine responds.
     run_tool("docker", "version", hint=_DOCKER_HINT)
     shared = os.path.abspath(directory)

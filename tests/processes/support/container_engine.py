@@ -2,8 +2,7 @@
 
 A container is a directory that holds its creation request, and has a loopback address. As with a
 real engine, a command in a container runs in a separate process and does not inherit the caller's
-environment. Nothing is isolated or mounted. A container of a Redis image runs this machine's
-redis-server, on another port after each start.
+environment. Nothing is isolated or mounted.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -51,7 +49,6 @@ class _Engine(UnixStreamServer):
         super().__init__(str(root / "socket"), _Request)
         self._root = root
         self._numbers = count(1)
-        self._servers: dict[str, tuple[subprocess.Popen[bytes], int]] = {}
 
     def answer(self, words: list[str], query: Mapping[str, list[str]], body: bytes) -> Any:
         """Return the JSON response to a request, or None for a 404."""
@@ -65,44 +62,18 @@ class _Engine(UnixStreamServer):
                 return {"Id": path.name}
             case ["GET", _, "containers", "json"]:
                 return [self._listed(each) for each in json.loads(query["filters"][0])["id"]]
-            case ["GET", _, "images", name, "json"] if name.startswith(("python:", "redis:")):
+            case ["GET", _, "images", name, "json"] if name.startswith("python:"):
                 return {}
-            case ["POST", _, "containers", name, "start" | "kill" | "wait" as action]:
-                self._kill(name)
-                if action == "start":
-                    self._start(name)
+            case ["POST", _, "containers", _, "start" | "kill" | "wait"]:
                 return {}
             case ["GET", _, "networks" | "containers", name, *_] if (self._root / name).exists():
                 request = _creation_request(self._root / name)
-                found = {"Id": name, "Config": request, "HostConfig": request.get("HostConfig")}
-                return found | self._published(name)
+                return {"Id": name, "Config": request, "HostConfig": request.get("HostConfig")}
             case ["DELETE", _, "networks" | "containers", name]:
-                self._kill(name)
                 shutil.rmtree(self._root / name)
                 return {}
             case _:
                 return None
-
-    def _start(self, name: str) -> None:
-        spec = _creation_request(self._root / name)
-        if spec["Image"].startswith("redis:"):
-            with socket.create_server(("127.0.0.1", 0)) as probe:
-                port = probe.getsockname()[1]
-            command = [*spec["Cmd"], "--bind", "127.0.0.1", "--port", str(port)]
-            server = subprocess.Popen(command, cwd=self._root / name, stdout=subprocess.DEVNULL)
-            self._servers[name] = server, port
-
-    def _kill(self, name: str) -> None:
-        if name in self._servers:
-            server, _ = self._servers.pop(name)
-            server.kill()
-            server.wait()
-
-    def _published(self, name: str) -> dict[str, Any]:
-        if name not in self._servers:
-            return {}
-        ports = {"6379/tcp": [{"HostPort": str(self._servers[name][1])}]}
-        return {"State": {"Status": "running"}, "NetworkSettings": {"Ports": ports}}
 
     def _listed(self, name: str) -> Any:
         spec = _creation_request(self._root / name)

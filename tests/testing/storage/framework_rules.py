@@ -24,16 +24,18 @@ from mosaik.errors import (
     StorageMismatch,
 )
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
+from mosaik.primitives.membership import Replica
+from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, Store, Writer
 from mosaik.storage.store.format import metadata
+from mosaik.testing.storage.backend import PEER
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
 from mosaik.testing.storage.rule import Guarantee, Rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
 from mosaik.testing.storage.rulebook.group import _listed
-from mosaik.testing.storage.rulebook.hard_state import _full_hard_state, _replica
 from mosaik.testing.storage.rulebook.space import _check_way_out
 from mosaik.testing.storage.workload import read_view
 
@@ -72,6 +74,28 @@ def assert_raises(kind: type[E], what: str) -> Generator[list[E]]:
             f"{what} should raise {kind.__name__}, but raised {type(error).__name__}: {error}"
         ) from error
     raise RuleViolation(f"{what} should raise {kind.__name__}, but succeeded")
+
+
+def _replica(name: str) -> Replica:
+    return Replica(name.encode() * 32, b"s" * 16, 0)
+
+
+def _full_hard_state(log: GroupLog[Any]) -> HardState:
+    """Return a hard state with non-default values in its fields."""
+    return make_hard_state(
+        log,
+        term=7,
+        voted_for=_replica("a"),
+        incarnation=1,
+        cluster_id=b"h" * 32,
+        configs=(1, 3),
+        bootstrapped=2,
+        first_command=4,
+        abandon=5,
+        abandoned=((b"d" * 32, b"e" * 32), (b"f" * 32, b"")),
+        quarantine=True,
+        acked_positions=((_replica("b"), Cursor(3, 12)),),
+    )
 
 
 @rule("HARD-01")
@@ -145,6 +169,20 @@ def new_incarnation(context: RuleContext) -> None:
     log.write(WriteBatch(hard_state=new_store_state, reset_to=LogId()))
     assert_entries(log, [], "with a new store id")
     assert_equal(log.hard_state, new_store_state, "read back")
+
+
+@rule("HARD-06", Guarantee.KILL_SAFE)
+def hard_state_survives_reopening(context: RuleContext) -> None:
+    """The hard state is unchanged after the store is reopened."""
+    log = context.open_log()
+    store_id, state = log.hard_state.store, _full_hard_state(log)
+    log = context.reopen()
+    if log.hard_state.store != store_id:
+        raise RuleViolation("a log that was never written has a different store id after reopening")
+    log.write(WriteBatch(hard_state=state, reset_to=LogId()))
+    for _ in range(2):
+        log = context.reopen()
+        assert_equal(log.hard_state, state, "after reopening read back")
 
 
 @rule("LOG-01")
@@ -395,7 +433,7 @@ def swapped_files(context: RuleContext) -> None:
     """If a store's files are replaced with those of another node's store, opening it raises
     `StorageMismatch`.
     """
-    context.make_filled_log(10)
+    context.open_log().append(make_entries(10))
     context.close()
     context.require_files(context.directory)
     foreign = context.make_directory("foreign")
@@ -521,8 +559,10 @@ def open_twice(context: RuleContext) -> None:
 
 
 def _open_with_small_map(context: RuleContext, size: str) -> Store:
+    place = context.backend.place(context.directory)
+    url = f"{place.url}{'&' if '?' in place.url else '?'}map_size={size}&max_map_size={size}"
     try:
-        return context.backend.open(context.directory, query=f"map_size={size}&max_map_size={size}")
+        return context.backend._launcher.open(place._replace(url=url), PEER)
     except ConfigError as error:
         raise NotApplicable(f"the store has no map_size option: {error}") from error
 

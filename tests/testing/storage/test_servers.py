@@ -1,4 +1,4 @@
-"""The kit checks a store together with its server, which runs from a command or in a container."""
+"""The kit checks a store together with its server, which runs from a command."""
 
 from __future__ import annotations
 
@@ -6,18 +6,12 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Generator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
-from testcontainers.core.config import ConnectionMode, testcontainers_config
-from testcontainers.core.container import DockerContainer
-from testcontainers.core.wait_strategies import PortWaitStrategy
 
 from mosaik.errors import ConfigError, StorageUnavailable
 from mosaik.testing.storage import (
-    BackendInContainer,
     BackendUnderTest,
     RuleOutcome,
     RuleResult,
@@ -25,11 +19,7 @@ from mosaik.testing.storage import (
     run_rule,
 )
 from tests.docs.pages import ROOT
-from tests.processes.support.container import run_tool
-from tests.processes.test_containers import fake_docker
 from tests.testing.storage.test_mutants import skip_without_strace
-
-__all__ = ["fake_docker"]
 
 URL = "python://127.0.0.1:{port}/{name}?class=redis_store:RedisStore"
 REDIS = "redis-server --bind 127.0.0.1 --port {port} --dir {dir} --hz 100"
@@ -108,39 +98,3 @@ def test_server_that_does_not_start_is_reported(command: str, message: str) -> N
 def test_server_command_without_port_placeholder_is_refused() -> None:
     with pytest.raises(ConfigError, match="in both the URL and the command"):
         BackendUnderTest(URL, server="redis-server --port 6379")
-
-
-@pytest.fixture(params=["docker", "fake"])
-def container(
-    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> Generator[DockerContainer]:
-    if request.param == "fake":
-        skip_without_redis()
-        request.getfixturevalue("fake_docker")
-        monkeypatch.setattr(testcontainers_config, "tc_host_override", "127.0.0.1")
-        mode = ConnectionMode.docker_host
-        monkeypatch.setattr(testcontainers_config, "connection_mode_override", mode)
-    try:
-        run_tool("docker", "version", hint="only the fake engine is tested")
-    except ConfigError as error:
-        pytest.skip(f"no Docker engine is available: {error}")
-    created = DockerContainer("redis:7.0").with_exposed_ports(6379)
-    with closing(created.get_docker_client().client):
-        yield created.waiting_for(PortWaitStrategy(6379).with_poll_interval(0.05))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("settings", "outcome"),
-    [(EVERYSEC, RuleOutcome.PASSED), (NO_PERSISTENCE, RuleOutcome.FAILED)],
-    ids=["everysec", "no persistence"],
-)
-def test_container_verifies_a_kill_but_no_power_loss(
-    container: DockerContainer, settings: str, outcome: RuleOutcome
-) -> None:
-    with container.with_command(f"redis-server {settings}"):
-        backend = BackendInContainer(URL.replace("127.0.0.1", "{host}"), container)
-        result = run("KILL-04", backend)
-        assert result.outcome is outcome, result
-        assert outcome is RuleOutcome.PASSED or "the state of step 0" in result.detail
-        assert run("POWER-03", backend).outcome is RuleOutcome.NOT_VERIFIED

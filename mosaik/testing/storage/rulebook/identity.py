@@ -40,7 +40,7 @@ def stale_copy(context: RuleContext) -> None:
     raises `CorruptEntry`. Acknowledged entries never disappear silently.
     """
     # Only a partial rollback can be detected locally. Peers detect a rollback of the whole store.
-    log = context.make_filled_log(10)
+    context.open_log().append(make_entries(10))
     context.close()
     context.require_files(context.directory)
     backup = context.make_directory("backup")
