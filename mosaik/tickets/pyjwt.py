@@ -7,7 +7,6 @@ itself, because PyJWT reads the wall clock and mosaik validates against the node
 from __future__ import annotations
 
 from functools import cache
-from importlib import metadata
 from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import ConfigError
@@ -24,6 +23,8 @@ _MIN_VERSION: Final = (2, 13)
 @cache
 def require_pyjwt() -> None:
     """Raise `ConfigError` unless a supported PyJWT is installed. Do not import it."""
+    from importlib import metadata
+
     install = "run: pip install 'mosaik-raft[jwt]'"
     try:
         version = metadata.version("pyjwt")

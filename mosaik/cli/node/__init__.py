@@ -53,11 +53,11 @@ def node(config_file: str | None, parent: int | None, **options: Any) -> None:
     If a state machine's exception ends its group, the node keeps serving its status and its other
     groups, and exits with status 1 on the signal.
     """
-    gc.disable()  # Imports leave little garbage, and searching for it takes a tenth of their time.
+    # Starting leaves little garbage, and searching for it takes a tenth of the time.
+    gc.disable()  # `run_node` enables it when the groups are joined.
+    click.get_current_context().call_on_close(gc.enable)
     from mosaik.cli.config import load_config
     from mosaik.cli.node.run import exit_with_parent, run_node
-
-    gc.enable()
 
     if parent is not None:
         exit_with_parent(parent)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -25,15 +25,16 @@ from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
 from mosaik.config import Config, LoggingSection
 from mosaik.errors import ApplyError, ConfigError, GroupTerminated, MosaikError, OutcomeUnknown
-from mosaik.groups import Group
-from mosaik.groups.runtime.lifecycle import ENDED
 from mosaik.network import Network
+
+if TYPE_CHECKING:
+    from mosaik.groups import Group
 
 _logger = logging.getLogger("mosaik.node")
 
 T = TypeVar("T")
 #: The groups that an exception from their state machine has ended, with their errors.
-_Halted = dict[Group[Any, Any, Any], GroupTerminated]
+_Halted = dict["Group[Any, Any, Any]", GroupTerminated]
 
 _PR_SET_PDEATHSIG: Final = 1
 #: Seconds for which the event loop may hold the GIL while the store's thread waits for it after a
@@ -118,7 +119,8 @@ def _log_fatal_error_once() -> Generator[None]:
 
     def intercept(record: logging.LogRecord) -> bool:
         # After an exception from the machine, the node may run for long. Log its traceback now.
-        if record.msg != ENDED or any(isinstance(each, ApplyError) for each in record.args or ()):
+        is_end = getattr(record, "event", None) == "ended"
+        if not is_end or any(isinstance(each, ApplyError) for each in record.args or ()):
             return True
         suppressed.append(record)
         return False
@@ -157,7 +159,6 @@ async def _serve(
     )
     if len({key.lineage for key in keys}) < len(keys):
         raise ConfigError("two groups have the same key; run `mosaik key generate` for each group")
-    gc.collect()  # takes 15 ms, so do it before any peer depends on this node
     async with Network(config=config) as network:
         report("listening", peer=str(network.peer), addresses=list(network.addresses))
         groups = [  # The network closes them.
@@ -168,6 +169,7 @@ async def _serve(
         reports: Sequence[ReportEvent] = named if config.groups else [report]
         # Exempt all objects so far from collection. Scanning them stalls the loop for 10 to 20 ms.
         gc.freeze()
+        gc.enable()
         halted: _Halted = {}
         # A program that controls the node, such as a test, learns of a failure from the exit.
         watch = _watch if control else partial(_watch, halted=halted)

@@ -24,14 +24,17 @@ from base64 import b64encode
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
 from mosaik.errors import Rejected
-from mosaik.groups import Consistency, Group
+from mosaik.groups import Consistency
 from mosaik.machines import StateMachine
 from mosaik.primitives.encoding.codec import decode_json
+
+if TYPE_CHECKING:
+    from mosaik.groups import Group
 
 #: Seconds that a stopping node waits for its last events to be written.
 _CLOSE_TIMEOUT: Final = 2.0

@@ -90,8 +90,6 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 
-#: The log format for a group that ends with an error. Its handles raise that error too.
-ENDED: Final = "%s: ended: %s"
 
 #: The number of consecutive store failures that ends the group.
 MAX_FAILURES: Final = 3
@@ -238,7 +236,7 @@ class RunningGroup:
             # Log the traceback only if the application's own code raised.
             cause = error.__cause__ if isinstance(error, ApplyError) else None
             extra = self.activity.log_fields("ended")
-            log.error(ENDED, self.config, error, exc_info=cause, extra=extra)  # noqa: TRY400 - raised later
+            log.error("%s: ended: %s", self.config, error, exc_info=cause, extra=extra)  # noqa: TRY400 - raised later
             self.cause = error
         except Exception as error:  # Report it through the handles; this task is never awaited.
             log.exception("%s: ended by a bug in mosaik; please report it", self.config)
