@@ -9,7 +9,7 @@ from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus
 from mosaik.discovery.discovery import Discovery
-from mosaik.discovery.events import Events, PeerDeparted, PeerDiscovered, PeerEvent, PeerUpdated
+from mosaik.discovery.events import PeerDeparted, PeerDiscovered, PeerEvent, PeerUpdated
 
 __all__ = [
     "BootstrapStatus",
@@ -17,7 +17,6 @@ __all__ = [
     "Discovery",
     "DiscoveryConfig",
     "PeerEvent",
-    "Events",
     "PeerDeparted",
     "PeerDiscovered",
     "PeerUpdated",

@@ -6,7 +6,6 @@ import asyncio
 import logging
 import random
 import time
-import weakref
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +17,6 @@ from mosaik.discovery.catalog import Catalog, PeerTable, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus, DialLog, NeighbourDialer
 from mosaik.discovery.events import (
-    Events,
     PeerDeparted,
     PeerDiscovered,
     PeerEvent,
@@ -29,17 +27,15 @@ from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.mdns import Mdns
 from mosaik.discovery.wire import PROTOCOL, SignedDeparture
-from mosaik.errors import CodecError, DialCause, DialError, LinkClosed
+from mosaik.errors import CodecError, DialCause, DialError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.refresh import OwnTickets
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.badges import Badges
-from mosaik.transport.contract import CloseReason, Link, Transport
+from mosaik.transport.contract import Link, Transport
 
-#: Attempts of `sync_with` when its link keeps being replaced by a simultaneous dial.
-_MAX_SYNC_ATTEMPTS: Final = 3
 #: Seconds between checks of the wall clock, which can jump at any time, as after a suspend.
 _CLOCK_CHECK_INTERVAL: Final = 5.0
 #: The wall clock counts as stepped if it moves by more than this against the monotonic clock. Peers
@@ -116,7 +112,6 @@ class Discovery:
         )
         self._subscribers: Subscribers[PeerEvent] = Subscribers()
         self._watchers: Subscribers[Catalog] = Subscribers()
-        self._streams: weakref.WeakSet[Events] = weakref.WeakSet()
         self._tasks: list[asyncio.Task[None]] = []
         self._notify_scheduled = False
         self._last_neighbours: dict[PeerId, GossipPeer] = {}
@@ -143,14 +138,6 @@ class Discovery:
             return status
         is_dialling = not all(self._dialer.has_failed(peer) for peer, _ in self._new_hints())
         return status._replace(is_searching=self._mdns.is_waiting or is_dialling)
-
-    def events(self) -> Events:
-        """Return an asynchronous iterator over the peer events that occur from now on."""
-        stream = Events(self._subscribers, self._config.events_backlog)
-        if self._closed:
-            stream.close()
-        self._streams.add(stream)
-        return stream
 
     def subscribe(self, callback: Callable[[PeerEvent], None]) -> Callable[[], None]:
         """Call `callback` with each peer event. Return a function that unsubscribes."""
@@ -207,13 +194,9 @@ class Discovery:
                 if not droppable:
                     raise type(error)(
                         f"no room for {ticket!r}: {error}. replace_ticket() replaces all tickets of a "
-                        "class, remove_ticket() removes one"
+                        "class, and remove_tickets_of() removes them"
                     ) from error
                 kept.discard(droppable.pop(0))
-
-    def remove_ticket(self, id_: bytes) -> bool:
-        """Remove the ticket whose `Ticket.id` is `id_`. Return True if it was present."""
-        return self._set_tickets(ticket for ticket in self.me().tickets if ticket.id != id_)
 
     def remove_tickets_of(self, class_: bytes) -> bool:
         """Remove all tickets of a class. Return True if there were any."""
@@ -292,34 +275,6 @@ class Discovery:
         if errors and len(errors) == len(addresses):
             raise errors[0]
 
-    async def sync_with(self, address: str) -> None:
-        """Exchange catalogs with the node at an address, and wait until its catalog has arrived.
-
-        Raises:
-            DialError: The node did not answer within `dial_timeout`, or the link closed first.
-        """
-        try:
-            async with asyncio.timeout(self._config.dial_timeout):
-                await self._pull_from(address)
-        except (TimeoutError, LinkClosed) as error:
-            raise DialError(f"{address} did not send its catalog: {error}") from error
-
-    async def _pull_from(self, address: str) -> None:
-        # The dialler or the peer may dial at the same time, and that link may replace this one.
-        for attempt in range(_MAX_SYNC_ATTEMPTS):
-            peer = await self._connect(address, None)
-            neighbour = self._gossip.neighbours.get(peer)
-            try:
-                if neighbour is None:
-                    raise LinkClosed(CloseReason.ALREADY_BONDED, "the link was replaced by another")
-                neighbour.send_pull(self._table.raws())
-                await neighbour.wait_synced()
-            except LinkClosed as closed:
-                if closed.code != CloseReason.ALREADY_BONDED or attempt == _MAX_SYNC_ATTEMPTS - 1:
-                    raise
-            else:
-                return
-
     def accept(self, link: Link) -> None:
         """Take over an incoming link for the discovery protocol."""
         self._announce_addresses()
@@ -390,8 +345,6 @@ class Discovery:
         local = self.me()
         departure = SignedDeparture.sign(self._secret, local.network, local.version, self._now_ms())
         self._gossip.close(departure)
-        for stream in list(self._streams):
-            stream.close()
         if self._mdns is not None:
             await self._mdns.close()
 

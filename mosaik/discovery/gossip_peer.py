@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from mosaik._util.pacing import Budget
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.rate_limit import SENDER_SHARE, TokenBucket, Update, UpdateQueue, update_size
-from mosaik.discovery.wire import CatalogEnd, Pull, codec, encode_batches
-from mosaik.errors import LinkClosed, ProtocolViolation
+from mosaik.discovery.wire import CatalogEnd, codec, encode_batches
+from mosaik.errors import ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import Link
 
@@ -43,8 +43,6 @@ class GossipPeer:
         self.created_at: Final = self._loop.time()
         self.last_heard = self.created_at
         self.has_synced = False
-        self._synced: asyncio.Future[None] | None = None
-        self._close_info: tuple[int, str] | None = None
         self._receive_limit = TokenBucket(config, self.created_at)
         self._send_limit = TokenBucket(config, self.created_at, SENDER_SHARE)
         self._urgent = UpdateQueue(config)
@@ -126,38 +124,10 @@ class GossipPeer:
         self._catalog = raws
         self.flush()
 
-    def send_pull(self, raws: Sequence[bytes]) -> None:
-        """Request the peer's catalog.
-
-        The peer charges its reply to this node's rate limit. `raws`, this node's catalog, estimates
-        its size.
-        """
-        self._send_limit.spend(len(raws), sum(map(len, raws)), self._loop.time())
-        self.link.send(codec.encode(Pull()))
-
-    async def wait_synced(self) -> None:
-        """Wait until the peer's next full catalog has arrived. Raise `LinkClosed` if the link closes."""
-        if self._close_info is not None:
-            raise LinkClosed(*self._close_info)
-        if self._synced is None:
-            self._synced = self._loop.create_future()
-        await asyncio.shield(self._synced)
-
-    def catalog_ended(self) -> None:
-        self.has_synced = True
-        future, self._synced = self._synced, None
-        if future is not None and not future.done():
-            future.set_result(None)
-
-    def link_lost(self, code: int, reason: str) -> None:
-        """Record that the link has closed, and fail any `wait_synced` call."""
-        self._close_info = self._close_info or (code, reason)
+    def link_lost(self) -> None:
+        """Stop sending, because the link has closed."""
         if self._timer is not None:
             self._timer.cancel()
-        future, self._synced = self._synced, None
-        if future is not None and not future.done():
-            future.set_exception(LinkClosed(code, reason))
-            future.exception()  # mark it as retrieved, because there may be no waiter
 
 
 def _work_size(item: Work) -> int:

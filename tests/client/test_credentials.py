@@ -251,7 +251,7 @@ async def test_credential_cannot_join_the_group() -> None:
         builder = network.groups().with_key(forged).with_consensus_config(ALONE)
         async with builder.with_state_machine(Counter()).join() as group:
             assert group.id == node.group.id
-            await network.discovery().sync_with(node.network.addresses[0])
+            await network.discovery().dial(node.network.addresses[0])
             await until(lambda: node.group._running.bonds.refused["INVALID_PROOF"])
             assert not node.group.bonds()
             assert len((await node.group.inspect()).members) == 1

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import weakref
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -52,10 +50,8 @@ async def test_ticket_changes_reach_other_nodes(net: Net) -> None:
     assert owner.add_ticket(Ticket(yours, b"3"))
     version = owner.me().version
     assert not owner.add_ticket(Ticket(mine, b"1")), "a duplicate is not added"
-    assert not owner.remove_ticket(Ticket(mine, b"9").id)
     assert owner.me().version == version, "a no-op does not bump the version"
     await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"1", b"2", b"3"])
-    assert owner.remove_ticket(Ticket(mine, b"1").id)
     assert owner.replace_ticket(Ticket(mine, b"4"))
     await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"3", b"4"])
     assert owner.remove_tickets_of(mine)
@@ -256,62 +252,20 @@ async def test_late_bootstrap_node_is_reached(net: Net) -> None:
 
 async def test_events_report_discovery_update_and_departure(net: Net) -> None:
     one = await net.node()
-    events = one.discovery.events()
+    events: asyncio.Queue[PeerEvent] = asyncio.Queue()
+    one.discovery.subscribe(events.put_nowait)
     two = await net.node([one])
-    discovered = await anext(events)
+    discovered = await events.get()
     assert isinstance(discovered, PeerDiscovered)
     assert discovered.entry.peer == two.peer
     two.discovery.add_groups(Digest("g"))
     while True:
-        updated = await anext(events)
+        updated = await events.get()
         assert isinstance(updated, PeerUpdated)
         if updated.entry.groups:
             break
     await two.close()
-    assert await anext(events) == PeerDeparted(two.peer)
-    await one.close()
-    with pytest.raises(StopAsyncIteration):
-        await anext(events)
-
-
-async def test_slow_reader_loses_oldest_events(net: Net) -> None:
-    one = await net.node(events_backlog=3)
-    events = one.discovery.events()
-    for _ in range(5):
-        other = await net.node([one])
-        await until(partial(one.knows, other.peer))
-    assert events.lost >= 2
-    assert isinstance(await anext(events), PeerDiscovered | PeerUpdated)
-
-
-async def test_abandoned_event_iterator_is_unsubscribed(net: Net) -> None:
-    """Leaving an `async for` does not close the iterator, so its backlog must be garbage-collected."""
-    one, _ = await net.full(2)
-    streams = [one.discovery.events() for _ in range(5)]
-    streams[0].close()
-    assert len(one.discovery._subscribers._callbacks) == 4
-    streams.clear()
-    gc.collect()
-    assert not one.discovery._subscribers._callbacks
-    assert not len(one.discovery._streams)
-
-
-async def test_awaited_event_iterator_is_not_collected(net: Net) -> None:
-    """This holds even if nothing else refers to the waiting task."""
-    (one,) = await net.full(1)
-    received: list[PeerEvent] = []
-
-    async def read() -> None:
-        received.append(await anext(one.discovery.events()))
-
-    task = weakref.ref(asyncio.create_task(read()))
-    await leave_time(0.01)
-    gc.collect()
-    assert task() is not None
-    two = await net.node([one])
-    await until(lambda: received)
-    assert isinstance(received[0], PeerDiscovered)
-    assert received[0].entry.peer == two.peer
+    assert await events.get() == PeerDeparted(two.peer)
 
 
 async def test_watcher_is_called_once_per_loop_iteration(net: Net) -> None:
@@ -349,19 +303,13 @@ async def test_failing_subscriber_is_reported_and_does_not_block_others(net: Net
     assert set(reported) == {bug}
 
 
-async def test_dial_and_sync_with_fetch_catalog_or_raise(net: Net) -> None:
+async def test_dial_fetches_catalog_or_raises(net: Net) -> None:
     one, two = await net.full(2)
     three = await net.node()
-    await three.discovery.sync_with(one.address)
-    assert three.knows(one.peer, two.peer)
-    await three.discovery.sync_with(one.address)
-    four = await net.node()
-    await four.discovery.dial("memory:unused", two.address)
-    await until(lambda: four.knows(one.peer, two.peer, three.peer))
+    await three.discovery.dial("memory:unused", two.address)
+    await until(lambda: three.knows(one.peer, two.peer))
     with pytest.raises(DialError, match="nothing listens"):
-        await four.discovery.dial("memory:unused", "memory:none")
-    with pytest.raises(DialError):
-        await four.discovery.sync_with("memory:unused")
+        await three.discovery.dial("memory:unused", "memory:none")
 
 
 async def test_simultaneous_dial_leaves_one_link(net: Net) -> None:
@@ -409,6 +357,5 @@ async def test_close_is_idempotent(net: Net) -> None:
     node = await net.node()
     await node.close()
     await node.close()
-    assert [event async for event in node.discovery.events()] == []
     node.discovery.add_groups(Digest("g"))
     assert node.discovery.me().groups == frozenset()
