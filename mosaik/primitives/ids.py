@@ -62,27 +62,9 @@ class Digest(bytes):
         """Return 32 random bytes from the operating system."""
         return bytes.__new__(cls, os.urandom(DIGEST_SIZE))
 
-    @classmethod
-    def zero(cls) -> Self:
-        """Return the identifier that consists of 32 zero bytes."""
-        return bytes.__new__(cls, DIGEST_SIZE)
-
-    @classmethod
-    def from_int(cls, number: int) -> Self:
-        """Return 16 zero bytes followed by `number` in little-endian order, without hashing.
-
-        Raises:
-            OverflowError: `number` is negative, or 2^128 or larger.
-        """
-        return bytes.__new__(cls, bytes(DIGEST_SIZE - 16) + number.to_bytes(16, "little"))
-
     def derive(self, other: str | bytes) -> Self:
         """Return the identifier of `other` within this one: `BLAKE3(self ‖ other)`."""
         return type(self).hash(self, other.encode() if isinstance(other, str) else other)
-
-    def hashed(self) -> Self:
-        """Return `BLAKE3(self)`, which can be published even if this identifier is secret."""
-        return type(self).hash(self)
 
     @property
     def short(self) -> str:

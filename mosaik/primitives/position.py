@@ -20,43 +20,11 @@ MAX_COUNT: Final = (1 << 62) - 1
 Count = Annotated[int, msgspec.Meta(ge=0, le=MAX_COUNT)]
 
 
-class _Counter(int):
-    """A non-negative integer with the stepping methods that `Index` and `Term` share."""
-
-    __slots__ = ()
-
-    @classmethod
-    def zero(cls) -> Self:
-        """Return 0."""
-        return cls(0)
-
-    @classmethod
-    def one(cls) -> Self:
-        """Return 1."""
-        return cls(1)
-
-    def is_zero(self) -> bool:
-        """Return True if the value is 0."""
-        return self == 0
-
-    def prev(self) -> Self:
-        """Return the preceding value, or 0 if the value is 0."""
-        return type(self)(max(0, self - 1))
-
-    def next(self) -> Self:
-        """Return the following value."""
-        return type(self)(self + 1)
-
-    def distance(self, other: int) -> int:
-        """Return the absolute difference to `other`."""
-        return abs(self - other)
-
-
-class Index(_Counter):
+class Index(int):
     """A log index. The first entry has index 1, and 0 is the position before it."""
 
 
-class Term(_Counter):
+class Term(int):
     """A Raft term. Nodes start in term 0, and the first election is for term 1 (thesis §3.3)."""
 
 
@@ -74,22 +42,6 @@ class Applied(Index, Generic[R]):
         self = int.__new__(cls, index)
         self.result = result
         return self
-
-    # The result belongs to this index alone, so a derived position is a plain `Index`.
-
-    @classmethod
-    def zero(cls) -> Index:  # type: ignore[override]  # see above
-        return Index(0)
-
-    @classmethod
-    def one(cls) -> Index:  # type: ignore[override]  # see above
-        return Index(1)
-
-    def prev(self) -> Index:  # type: ignore[override]  # see above
-        return Index(self).prev()
-
-    def next(self) -> Index:  # type: ignore[override]  # see above
-        return Index(self).next()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (int(self), self.result)

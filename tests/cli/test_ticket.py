@@ -42,7 +42,7 @@ def test_issued_ticket_can_be_verified(kind: str, tmp_path: Path, capsys: Capsys
 
     def validate(peer: str) -> float:
         peer_id = PeerId.from_bytes(bytes.fromhex(peer))
-        entry = PeerEntry(network=Digest.zero(), version=PeerVersion(0, 0), peer=peer_id)
+        entry = PeerEntry(network=Digest("network"), version=PeerVersion(0, 0), peer=peer_id)
         return validator.validate(token.encode(), entry, shown["iat"]).seconds
 
     assert validate(PEER) >= shown["exp"]

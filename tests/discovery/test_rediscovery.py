@@ -71,7 +71,7 @@ def entry(number: int, now_ms: int = 0, host: str = "a") -> PeerEntry:
     return PeerEntry(
         network=NETWORK,
         version=PeerVersion(now_ms, now_ms),
-        peer=PeerId.from_int(number),
+        peer=PeerId(str(number)),
         addresses=(f"{host}:1",),
     )
 
@@ -81,7 +81,7 @@ async def test_address_book_is_bounded_in_size_and_age() -> None:
     for number in range(MAX_ENTRIES + 3):
         book.record(entry(number))
     peers = [peer for peer, _ in book.absent_peers((), 0)]
-    assert peers == [PeerId.from_int(number) for number in range(3, MAX_ENTRIES + 3)]
+    assert peers == [PeerId(str(number)) for number in range(3, MAX_ENTRIES + 3)]
     assert not list(book.absent_peers((), 31 * 24 * HOUR)), (
         "peers not seen for a month are not dialled"
     )
@@ -93,14 +93,14 @@ async def test_address_book_evicts_verified_members_last() -> None:
     for number in range(1, MAX_ENTRIES + 3):
         book.record(entry(number))
     book.record(entry(0, host="b"))
-    assert (PeerId.from_int(0), ("b:1",)) in list(book.absent_peers((), 0)), (
+    assert (PeerId("0"), ("b:1",)) in list(book.absent_peers((), 0)), (
         "a verified member's address can still change"
     )
     for number in range(100, 100 + MAX_ENTRIES):
         book.record(entry(number), verified=True)
     book.record(entry(1))
     peers = [peer for peer, _ in book.absent_peers((), 0)]
-    assert peers == [PeerId.from_int(number) for number in range(100, 100 + MAX_ENTRIES)]
+    assert peers == [PeerId(str(number)) for number in range(100, 100 + MAX_ENTRIES)]
 
 
 async def test_address_book_persists_across_restart(tmp_path: Path) -> None:
@@ -111,7 +111,7 @@ async def test_address_book_persists_across_restart(tmp_path: Path) -> None:
     await book.save()
     later = AddressBook(path)
     await later.load()
-    assert list(later.absent_peers((), 0)) == [(PeerId.from_int(1), ("b:1",))]
+    assert list(later.absent_peers((), 0)) == [(PeerId("1"), ("b:1",))]
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b'{"x": 1}', b'{"x": {"addresses": []}}', b"[]"])

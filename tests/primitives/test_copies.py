@@ -16,7 +16,7 @@ from mosaik.errors import (
     Offline,
 )
 from mosaik.groups.results import AppliedRange
-from mosaik.primitives.position import Applied, Index, IndexRange
+from mosaik.primitives.position import Applied, IndexRange
 
 
 @pytest.mark.parametrize(
@@ -29,16 +29,7 @@ def test_applied_index_keeps_its_results_when_copied(given: object) -> None:
         assert getattr(made, "__dict__", None) == getattr(given, "__dict__", None)
 
 
-def test_index_derived_from_applied_has_no_result() -> None:
-    applied = Applied(5, "five")
-    for made, expected in [
-        (applied.next(), 6),
-        (applied.prev(), 4),
-        (Applied.zero(), 0),
-        (Applied.one(), 1),
-    ]:
-        assert type(made) is Index
-        assert made == expected
+def test_range_derived_from_applied_has_no_results() -> None:
     assert type(AppliedRange(5, 6, [1, 2])._replace(end=7)) is IndexRange
     assert IndexRange(5, 9)._replace(end=10) == IndexRange(5, 10)
 

@@ -105,7 +105,7 @@ def test_sign_refuses_an_entry_that_receivers_would_refuse(changes: dict[str, ob
 
 
 def test_entry_above_the_size_limit_is_refused() -> None:
-    tickets = tuple(Ticket(Digest.from_int(n), bytes(16 * 1024)) for n in range(5))
+    tickets = tuple(Ticket(Digest(str(n)), bytes(16 * 1024)) for n in range(5))
     with pytest.raises(FrameTooLarge):
         entry(tickets=tickets).sign(SECRET)
     with pytest.raises(FrameTooLarge):
