@@ -1,7 +1,7 @@
 """The built-in stores as classes that implement `Storage`.
 
 Each class stands for a URL. mosaik opens an instance through that URL, so the class and the URL
-produce the same files, and all groups in the store share one sync.
+produce the same files, and all groups in the store share one sync. Only a URL takes options.
 
 An application may also wrap an instance, override a method in a subclass, or call the `Storage`
 methods itself. The data is then laid out differently (`mosaik.storage.backends.user.builtin`), and
@@ -18,7 +18,7 @@ from mosaik.errors import ConfigError
 from mosaik.storage.backends.memory import MemoryEngine
 from mosaik.storage.backends.user.builtin import LogStore
 from mosaik.storage.engine import Engine
-from mosaik.storage.url import Size, StorageURL
+from mosaik.storage.url import StorageURL
 
 
 class InMemoryLogStore(LogStore):
@@ -44,7 +44,7 @@ class SqliteLogStore(LogStore):
             directory.
 
     Raises:
-        ConfigError: An argument is invalid.
+        ConfigError: ``path`` is empty, or is a URL.
     """
 
     _plugin = ("mosaik.storage.backends.sql.sqlite", "sqlite")
@@ -58,23 +58,15 @@ class LmdbLogStore(LogStore):
 
     Args:
         path: The directory. A relative path is resolved immediately, against the working directory.
-        map_size: The initial size of the memory map, in bytes or as text such as ``"8GiB"``.
-        max_map_size: The size at which the store is full, in the same form.
 
     Raises:
-        ConfigError: An argument is invalid.
+        ConfigError: ``path`` is empty, or is a URL.
     """
 
     _plugin = ("mosaik.storage.backends.lmdb.engine", "plugin")
 
-    def __init__(
-        self,
-        path: str | os.PathLike[str],
-        *,
-        map_size: int | str | None = None,
-        max_map_size: int | str | None = None,
-    ) -> None:
-        super().__init__(_url("lmdb", path, map_size=map_size, max_map_size=max_map_size))
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        super().__init__(_url("lmdb", path))
 
 
 class RocksDbLogStore(LogStore):
@@ -82,36 +74,23 @@ class RocksDbLogStore(LogStore):
 
     Args:
         path: The directory. A relative path is resolved immediately, against the working directory.
-        write_buffer: The size of a memtable, in bytes or as text such as ``"4MiB"``.
 
     Raises:
-        ConfigError: An argument is invalid.
+        ConfigError: ``path`` is empty, or is a URL.
     """
 
     _plugin = ("mosaik.storage.backends.rocksdb.engine", "plugin")
 
-    def __init__(
-        self,
-        path: str | os.PathLike[str],
-        *,
-        write_buffer: int | str | None = None,
-    ) -> None:
-        super().__init__(_url("rocksdb", path, write_buffer=write_buffer))
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        super().__init__(_url("rocksdb", path))
 
 
-def _url(scheme: str, path: str | os.PathLike[str], **sizes: int | str | None) -> StorageURL:
+def _url(scheme: str, path: str | os.PathLike[str]) -> StorageURL:
     if not _is_path(path):
         raise ConfigError(
             f"a {scheme} store class takes a file system path; pass a URL to with_log_storage directly"
         )
-    query: dict[str, str] = {}
-    for name, size in sizes.items():
-        if size is not None:
-            try:
-                query[name] = str(int(Size.parse(size)))
-            except ValueError as error:
-                raise ConfigError(f"{name}: {error}") from None
-    return StorageURL.from_path(scheme, Path(path).absolute(), query)
+    return StorageURL.from_path(scheme, Path(path).absolute())
 
 
 def _is_path(path: object) -> bool:

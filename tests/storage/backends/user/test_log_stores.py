@@ -110,12 +110,10 @@ def test_open_takes_the_lock_of_the_url(tmp_path: Path) -> None:
         store.open()
 
 
-def test_constructor_resolves_the_path_and_passes_options(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_constructor_resolves_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    store = LmdbLogStore("raft", map_size="1MiB")
-    assert store.url.text() == f"lmdb://{tmp_path}/raft?map_size=1048576"
+    store = LmdbLogStore("raft")
+    assert store.url.text() == f"lmdb://{tmp_path}/raft"
 
 
 @pytest.mark.parametrize(
@@ -123,7 +121,6 @@ def test_constructor_resolves_the_path_and_passes_options(
     [
         {"path": ""},
         {"path": "lmdb:///a"},
-        {"path": "a", "map_size": "x"},
     ],
 )
 def test_constructor_refuses_invalid_arguments(arguments: dict[str, Any]) -> None:
