@@ -9,15 +9,10 @@ from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus
 from mosaik.discovery.discovery import Discovery
-from mosaik.discovery.events import PeerDeparted, PeerDiscovered, PeerEvent, PeerUpdated
 
 __all__ = [
     "BootstrapStatus",
     "Catalog",
     "Discovery",
     "DiscoveryConfig",
-    "PeerEvent",
-    "PeerDeparted",
-    "PeerDiscovered",
-    "PeerUpdated",
 ]

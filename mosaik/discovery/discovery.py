@@ -16,16 +16,10 @@ from mosaik.discovery.address_book import AddressBook
 from mosaik.discovery.catalog import Catalog, PeerTable, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus, DialLog, NeighbourDialer
-from mosaik.discovery.events import (
-    PeerDeparted,
-    PeerDiscovered,
-    PeerEvent,
-    PeerUpdated,
-    Subscribers,
-)
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.mdns import Mdns
+from mosaik.discovery.subscribers import Subscribers
 from mosaik.discovery.wire import PROTOCOL, SignedDeparture
 from mosaik.errors import CodecError, DialCause, DialError
 from mosaik.primitives.ids import Digest, PeerId
@@ -110,7 +104,7 @@ class Discovery:
             own_addresses=lambda: self.me().addresses,
             bootstrap=bootstrap,
         )
-        self._subscribers: Subscribers[PeerEvent] = Subscribers()
+        self._subscribers: Subscribers[PeerId] = Subscribers()
         self._watchers: Subscribers[Catalog] = Subscribers()
         self._tasks: list[asyncio.Task[None]] = []
         self._notify_scheduled = False
@@ -139,8 +133,11 @@ class Discovery:
         is_dialling = not all(self._dialer.has_failed(peer) for peer, _ in self._new_hints())
         return status._replace(is_searching=self._mdns.is_waiting or is_dialling)
 
-    def subscribe(self, callback: Callable[[PeerEvent], None]) -> Callable[[], None]:
-        """Call `callback` with each peer event. Return a function that unsubscribes."""
+    def subscribe(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
+        """Call `callback` with the id of each peer whose entry is added, renewed or removed.
+
+        `catalog` already shows the change. The result is a function that unsubscribes.
+        """
         return self._subscribers.add(callback)
 
     def watch(self, callback: Callable[[Catalog], None]) -> Callable[[], None]:
@@ -388,12 +385,12 @@ class Discovery:
             self._dialer.wake()
         if not entry.groups.isdisjoint(self.me().groups):
             self._address_book.record(entry)
-        self._subscribers.publish(PeerDiscovered(entry) if new else PeerUpdated(entry))
+        self._subscribers.publish(entry.peer)
         self._schedule_notify()
 
     def peer_departed(self, peer: PeerId) -> None:
         self._dialer.forget(peer)
-        self._subscribers.publish(PeerDeparted(peer))
+        self._subscribers.publish(peer)
         self._schedule_notify()
 
     def neighbours_changed(self) -> None:

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.validation import check_name
-from mosaik.discovery import Discovery, PeerDeparted
+from mosaik.discovery import Discovery
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups.key import GroupKey
 from mosaik.streams import wire
@@ -39,11 +39,7 @@ class Streams:
     def __init__(self, discovery: Discovery, validators: Sequence[TicketValidator]) -> None:
         node = self._node = StreamNode(discovery)
         self._validators = tuple(validators)
-        self._unsubscribe = discovery.subscribe(
-            lambda it: node.on_peer_changed(
-                it.peer if isinstance(it, PeerDeparted) else it.entry.peer
-            )
-        )
+        self._unsubscribe = discovery.subscribe(node.on_peer_changed)
         node.spawn(node.loopback.start(self.accept))
 
     def produce(

@@ -9,20 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from mosaik.discovery import (
-    Discovery,
-    PeerDeparted,
-    PeerDiscovered,
-    PeerEvent,
-    PeerUpdated,
-    discovery,
-)
+from mosaik.discovery import Discovery, discovery
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.wire import PROTOCOL
 from mosaik.errors import CodecError, DialError
-from mosaik.primitives.ids import Digest
-from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, SecretKey
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, PeerEntry, SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport import Link
 from tests.waiting import leave_time, turns, until
@@ -34,6 +27,13 @@ if TYPE_CHECKING:
 def groups_seen(by: Discovery, of: Discovery) -> set[Digest]:
     entry = by.catalog().get(of.me().peer)
     return set() if entry is None else set(entry.groups)
+
+
+def departures(node: Discovery) -> list[PeerId]:
+    """Return a list to which the peers that leave the node's catalog are added."""
+    gone: list[PeerId] = []
+    node.subscribe(lambda peer: None if peer in node.catalog() else gone.append(peer))
+    return gone
 
 
 def tickets_seen(by: Discovery, of: Discovery) -> list[bytes]:
@@ -155,12 +155,11 @@ async def test_purge_emits_peer_departed(net: Net) -> None:
     two = await net.node([one], now_ms=running, **times)
     three = await net.node([one], now_ms=running, **times)
     await until(lambda: one.knows(two.peer, three.peer))
-    seen: list[PeerEvent] = []
-    one.discovery.subscribe(seen.append)
+    gone = departures(one.discovery)
     await two.crash()
-    await until(lambda: PeerDeparted(two.peer) in seen)
+    await until(lambda: two.peer in gone)
     assert three.peer in one.discovery.catalog()
-    assert PeerDeparted(three.peer) not in seen
+    assert three.peer not in gone
 
 
 async def test_restarted_peer_is_rediscovered(net: Net) -> None:
@@ -200,7 +199,7 @@ async def test_duplicate_key_does_not_cause_update_storm(
     await until(lambda: one.knows(two.peer))
     net.hub.listening.pop(two.address)  # free the address, as if the clone ran on another machine
     net.clock.ms += 1000
-    updates: list[PeerEvent] = []
+    updates: list[PeerId] = []
     one.discovery.subscribe(updates.append)
     clone = await net.node([one], secret=secret)
     await until(lambda: len(one.discovery.neighbours()) == 1)
@@ -250,22 +249,20 @@ async def test_late_bootstrap_node_is_reached(net: Net) -> None:
     await until(lambda: early.knows(node.peer))
 
 
-async def test_events_report_discovery_update_and_departure(net: Net) -> None:
+async def test_subscriber_sees_discovery_update_and_departure(net: Net) -> None:
     one = await net.node()
-    events: asyncio.Queue[PeerEvent] = asyncio.Queue()
-    one.discovery.subscribe(events.put_nowait)
+    entries: asyncio.Queue[PeerEntry | None] = asyncio.Queue()
+    one.discovery.subscribe(lambda peer: entries.put_nowait(one.discovery.catalog().get(peer)))
     two = await net.node([one])
-    discovered = await events.get()
-    assert isinstance(discovered, PeerDiscovered)
-    assert discovered.entry.peer == two.peer
+    entry = await entries.get()
+    assert entry is not None
+    assert entry.peer == two.peer
     two.discovery.add_groups(Digest("g"))
-    while True:
-        updated = await events.get()
-        assert isinstance(updated, PeerUpdated)
-        if updated.entry.groups:
-            break
+    while not entry.groups:
+        entry = await entries.get()
+        assert entry is not None
     await two.close()
-    assert await events.get() == PeerDeparted(two.peer)
+    assert await entries.get() is None
 
 
 async def test_watcher_is_called_once_per_loop_iteration(net: Net) -> None:
@@ -291,10 +288,10 @@ async def test_failing_subscriber_is_reported_and_does_not_block_others(net: Net
     one = await net.node()
     bug = ZeroDivisionError()
 
-    def broken(event: PeerEvent) -> None:
+    def broken(peer: PeerId) -> None:
         raise bug
 
-    seen: list[PeerEvent] = []
+    seen: list[PeerId] = []
     one.discovery.subscribe(broken)
     one.discovery.subscribe(seen.append)
     two = await net.node([one])

@@ -14,8 +14,6 @@ import pytest
 
 from mosaik.discovery import (
     Catalog,
-    PeerEvent,
-    PeerUpdated,
     address_book,
     dialer,
     gossip,
@@ -79,15 +77,15 @@ async def test_forged_entry_is_accepted_without_signature_check(
         return SignedPeerEntry(SignedPeerEntry.peek(raw), raw)
 
     one, two = await net.full(2)
-    events: list[PeerEvent] = []
-    one.discovery.subscribe(events.append)
+    entries: list[PeerEntry | None] = []
+    one.discovery.subscribe(lambda peer: entries.append(one.discovery.catalog().get(peer)))
     await attacker.dial(one)
     monkeypatch.setattr(SignedPeerEntry, "decode", decode_unverified)
     attacker.send(
         Entries((forged(two.discovery.me(), attacker.secret, groups=frozenset({NETWORK})),))
     )
-    # Check the events, because the victim soon supersedes the forged entry.
-    await until(lambda: any(isinstance(e, PeerUpdated) and e.entry.groups for e in events))
+    # Check each change, because the victim soon supersedes the forged entry.
+    await until(lambda: any(entry and entry.groups for entry in entries))
 
 
 async def test_entries_after_forgery_are_discarded(net: Net, attacker: Attacker) -> None:

@@ -1,36 +1,10 @@
-"""Peer events, and their delivery to callbacks."""
+"""The callbacks that discovery notifies of changes."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 from typing import Generic, TypeVar
-
-import msgspec
-
-from mosaik.primitives.ids import PeerId
-from mosaik.primitives.peer import PeerEntry
-
-
-class PeerDiscovered(msgspec.Struct, frozen=True):
-    """A peer was added to the catalog."""
-
-    entry: PeerEntry
-
-
-class PeerUpdated(msgspec.Struct, frozen=True):
-    """A known peer changed or renewed its entry."""
-
-    entry: PeerEntry
-
-
-class PeerDeparted(msgspec.Struct, frozen=True):
-    """A peer was removed from the catalog: it departed, its entry expired, or it was evicted."""
-
-    peer: PeerId
-
-
-PeerEvent = PeerDiscovered | PeerUpdated | PeerDeparted
 
 T = TypeVar("T")
 
