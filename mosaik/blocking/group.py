@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from typing import Any, Generic, TypeVar, overload
 
-from mosaik.blocking.handle import Attribute, Executing, Handle, call, iterate, read, waits
+from mosaik.blocking.handle import Attribute, Executing, Handle, call, read, waits
 from mosaik.groups import group as aio
 from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
@@ -104,7 +103,3 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     ) -> QueryResultAt[Any]:
         """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
         return call(self, lambda group: group.query_at(query, consistency))
-
-    def stream_backup(self) -> Generator[bytes]:
-        """Return the bytes of a backup as a stream of chunks."""
-        return iterate(self, lambda group: group.stream_backup())

@@ -87,7 +87,7 @@ class _Stage:
         """Return a new stage that sets when this node takes snapshots and prunes its log.
 
         Args:
-            policy: The policy, or None for `SnapshotPolicy.disabled`. It replaces the node's
+            policy: The policy, or None for one that is not ``enabled``. It replaces the node's
                 ``[snapshots]`` settings, except that their ``url`` applies if it names no store.
                 Members may use different policies.
 
@@ -97,7 +97,7 @@ class _Stage:
         if not isinstance(policy, SnapshotPolicy | None):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
             raise ConfigError(f"with_snapshots takes a SnapshotPolicy or None, not {policy!r}")
         stage = copy(self)
-        stage._policy = policy or SnapshotPolicy.disabled()
+        stage._policy = policy or SnapshotPolicy(enabled=False)
         return stage
 
     def require_ticket(self, validator: TicketValidator) -> Self:

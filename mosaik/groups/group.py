@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import warnings
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import Sequence
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
@@ -401,11 +401,6 @@ class Group(Generic[C, Q, R]):
         inventory = self._running.snapshots.require_inventory()
         return snapshot_report(await self._running.snapshots.take(), inventory.archive.store.url)
 
-    def stream_backup(self) -> AsyncGenerator[bytes, None]:
-        """Return the bytes of a backup as a stream of chunks. See `backup` for content and errors."""
-        require_loop(self._loop, self)
-        return stream_group(self._running)
-
     async def backup(self, path: str | os.PathLike[str]) -> int:
         """Write the newest snapshot and the committed log to a new file at ``path``, while the group runs.
 
@@ -423,7 +418,8 @@ class Group(Generic[C, Q, R]):
             CorruptEntry: An entry of the log is corrupt.
             SnapshotUnavailable, InvalidSnapshot: The node's snapshot is missing or corrupt.
         """
-        async with aclosing(self.stream_backup()) as pieces:
+        require_loop(self._loop, self)
+        async with aclosing(stream_group(self._running)) as pieces:
             return await write_backup(Path(path), pieces)
 
     async def upgrade(self) -> int:

@@ -83,7 +83,7 @@ def test_group_and_client_return_typed_results(network: Network, tmp_path: Path)
         assert group.when().committed().reaches(group.feed(Tally.add(1))) == group.applied
         assert assert_type(client.query(Tally.text()), str) == group.query(Tally.text()) == "4"
         assert assert_type(group.leader, PeerId | None) == client.leader == network.peer
-        assert group.backup(tmp_path / "backup") == len(b"".join(group.stream_backup()))
+        assert group.backup(tmp_path / "backup") == (tmp_path / "backup").stat().st_size > 0
         with pytest.raises(Rejected, match="negative"):
             client.execute(Tally.add(-1))
         assert assert_type(client.execute_many([Tally.add(1)] * 2).results, list[int]) == [5, 6]

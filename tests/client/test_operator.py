@@ -33,6 +33,7 @@ from mosaik.errors import (
 from mosaik.groups.bonds import statuses
 from mosaik.groups.clients import acceptor, operations
 from mosaik.groups.clients import operator_protocol as wire
+from mosaik.groups.runtime.backup import stream_group
 from mosaik.machines import Counter, KeyValue, Map, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
@@ -365,7 +366,7 @@ async def test_faulty_backup_leaves_no_file(
         )
 
     async with member(Counter()) as node, operator_of(node) as operator:
-        data = b"".join([piece async for piece in node.group.stream_backup()])
+        data = b"".join([piece async for piece in stream_group(node.group._running)])
         monkeypatch.setattr(operations, "stream_group", stream)
         with pytest.raises(DialError if fault == "interrupted" else CorruptEntry):
             await operator.backup(tmp_path)

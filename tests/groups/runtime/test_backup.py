@@ -11,6 +11,7 @@ import pytest
 from mosaik.consensus import Compact
 from mosaik.errors import InvalidSnapshot, StorageFull, StoragePoisoned, StorageUnavailable
 from mosaik.groups.runtime import backup as online_backup
+from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.snapshots import inventory
 from mosaik.machines import Counter
@@ -110,7 +111,7 @@ async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier:
     async with harness.running(tmp_path / "node", keep=1) as group:
         await advance(group, earlier)
         last = await group.execute(harness.ONE)
-        stream = group.stream_backup()
+        stream = stream_group(group._running)
         first = await anext(stream)
         await advance(group, 3)
         (tmp_path / "backup").write_bytes(b"".join([first, *[piece async for piece in stream]]))
@@ -133,7 +134,7 @@ async def test_backup_starts_at_snapshot_that_is_being_recorded(
             patch.setattr(group._running.snapshots, "_submit", held.put_nowait)
             taking = asyncio.create_task(group.snapshot())
             compact = await held.get()
-        stream = group.stream_backup()
+        stream = stream_group(group._running)
         first = await anext(stream)
         group._running.snapshots._submit(compact)
         await taking
@@ -148,7 +149,7 @@ async def test_backup_fails_when_it_holds_back_too_much_log(
     monkeypatch.setattr(inventory, "_HELD_INTERVALS", 0)
     async with harness.running(tmp_path / "node", keep=1) as group:
         await group.execute(harness.ONE)
-        stream = group.stream_backup()
+        stream = stream_group(group._running)
         await anext(stream)
         await advance(group, 3)
         with pytest.raises(StorageUnavailable, match="pruned before the backup had read it"):

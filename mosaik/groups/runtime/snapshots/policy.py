@@ -67,11 +67,6 @@ class SnapshotPolicy:
             if self.url is not None:
                 raise ConfigError("a snapshot policy takes url or store, but not both")
 
-    @classmethod
-    def disabled(cls) -> Self:
-        """Return the policy of a node that takes no snapshots by itself."""
-        return cls(enabled=False)
-
     def with_default_url(self, url: str | None) -> Self:
         """Return this policy with `url` as its store, unless it names one."""
         return replace(self, url=url) if self.url is None and self.store is None else self

@@ -24,7 +24,7 @@ def test_volatile_log_that_survives_a_clean_restart_refuses_memory() -> None:
         (SnapshotPolicy(), True, True),
         (SnapshotPolicy(), False, False),
         (SnapshotPolicy(url="file"), True, False),
-        (SnapshotPolicy.disabled(), True, False),
+        (SnapshotPolicy(enabled=False), True, False),
     ],
 )
 def test_log_on_a_server_warns_that_its_snapshots_are_not(
