@@ -96,9 +96,7 @@ class Connection(asyncio.Protocol):
     @property
     def backlog(self) -> int:
         transport = self._transport
-        if transport is None or self.lost.done():
-            return 0
-        return self._out_size + transport.get_write_buffer_size()
+        return 0 if transport is None else self._out_size + transport.get_write_buffer_size()
 
     @property
     def missing_bytes(self) -> int:
@@ -108,11 +106,11 @@ class Connection(asyncio.Protocol):
     @property
     def connected(self) -> bool:
         """True once the TLS handshake is done. From then on the event loop closes the socket."""
-        return self._transport is not None
+        return self._transport is not None or self.lost.done()
 
     @property
     def transport(self) -> asyncio.Transport:
-        """The asyncio transport. Available only once `connected` is true."""
+        """The asyncio transport. Available from `connected` until `lost`."""
         assert self._transport is not None
         return self._transport
 
@@ -232,6 +230,8 @@ class Connection(asyncio.Protocol):
         self._out.clear()
         self._out_size = 0
         self._parts.clear()
+        # Its buffers take over 256 KiB, and a reference cycle may keep this object for a long time.
+        self._transport = None
         if not self.lost.done():
             self.lost.set_result(None)
 

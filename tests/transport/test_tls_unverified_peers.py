@@ -396,3 +396,18 @@ async def test_link_that_closes_in_its_handshake_is_freed_without_garbage_collec
         await until(lambda: not links, 5)
     finally:
         gc.enable()
+
+
+async def test_closed_link_frees_its_tls_state_while_its_owner_still_holds_it(node: Node) -> None:
+    """An owner is often part of a reference cycle, which lasts until a full collection."""
+    gc.disable()
+    try:
+        client = await node.raw(client_context())
+        client.writer.write(hello())
+        await until(lambda: node.links)
+        [accepted] = node.transport._connections
+        state = weakref.ref(accepted.transport.get_extra_info("ssl_object"))
+        client.writer.transport.abort()
+        await until(lambda: state() is None, 5)
+    finally:
+        gc.enable()
