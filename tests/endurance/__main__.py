@@ -14,6 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.endurance.member import fail_on_unhandled_error
 from tests.endurance.run import Run, make_cluster
 from tests.endurance.usage import trends
 from tests.processes.support.kills import storage_of
@@ -24,7 +25,10 @@ async def _run(directory: Path, storage: str, minutes: float, seed: int) -> None
     try:
         await cluster.start()
         run = Run(cluster, 60 * minutes, seed)
-        counts = await run.run()
+        async with asyncio.TaskGroup() as tasks:
+            guard = tasks.create_task(fail_on_unhandled_error())
+            counts = await run.run()
+            guard.cancel()
     finally:
         await cluster.kill()
         cluster.kill_remaining()

@@ -31,7 +31,7 @@ from mosaik.machines.factory import create_machine
 from mosaik.streams import Gap
 from tests.endurance.machines import store
 
-__all__ = ["LEDGER", "Listener", "Tick"]
+__all__ = ["LEDGER", "Listener", "Tick", "fail_on_unhandled_error"]
 
 #: The name from which the ledger's key is derived.
 LEDGER: Final = "ledger"
@@ -71,6 +71,17 @@ class Listener:
             self.counts["stream items missed"] += missed
         self.newest[tick.producer] = tick
         self.counts["stream items"] += 1
+
+
+async def fail_on_unhandled_error() -> None:
+    """Raise the first error of a callback or a forgotten task, which the loop would only log."""
+    loop, errors = asyncio.get_running_loop(), asyncio.Queue[dict[str, Any]]()
+    loop.set_exception_handler(lambda _, context: errors.put_nowait(context))
+    try:
+        context = await errors.get()
+    finally:
+        loop.set_exception_handler(None)
+    raise AssertionError(context["message"]) from context.get("exception")
 
 
 async def _produce(network: Network) -> None:
@@ -134,6 +145,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
         ledger = builder.with_state_machine(create_machine(config.group.machine)).join()
         duties: list[Coroutine[Any, Any, Any]] = [
             stop.wait(),
+            fail_on_unhandled_error(),
             _watch(keys, report),
             _watch(ledger, report_of_ledger),
             serve_requests(keys, machine, report),

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from mosaik import GroupKey
-from mosaik.errors import MosaikError
+from mosaik.errors import WrongKey
 from mosaik.machines.key_value import Get
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import ProcessEvent
@@ -36,6 +36,7 @@ _END_OF_WARM_UP: Final = 1 / 6
 _ROTATION: Final = 1 / 2
 #: The range of a fault's duration in seconds: from below an election timeout to beyond a lock's TTL.
 _FAULT_SECONDS: Final = (0.2, 6.0)
+_ROUND_TIMEOUT: Final = 3 * TIMEOUT
 
 
 def make_cluster(directory: Path, storage: str) -> Cluster:
@@ -105,11 +106,12 @@ class Run:
             await self._round(next(self._faults))
 
     async def _round(self, disturb: Callable[[], Awaitable[str]]) -> None:
-        async with self._workload.load():
+        # A lock that is never granted has no timeout of its own.
+        async with asyncio.timeout(_ROUND_TIMEOUT), self._workload.load():
             await asyncio.sleep(self._rng.uniform(1, 3))
             what = await disturb()
             await self._wait_for_recovery()
-            await asyncio.sleep(1)
+            await asyncio.gather(self._workload.check_progress(), asyncio.sleep(1))
         await self._workload.check_window()
         await self._workload.check_ledger(self._counts["upgrades"])
         usages = [measure(node.process.pid, node.data_dir) for node in self._cluster]
@@ -198,10 +200,10 @@ class Run:
         node.process.send_signal(signal.SIGUSR1)
         event = await node.wait_for_event("key retired", timeout=TIMEOUT)
         assert not event["removed"], f"the rotation removed {event['removed']}"
-        old = self._cluster.client(machine=machines.store(), timeout=3)
+        old = self._cluster.client(machine=machines.store())
         try:
             await old.query(Get("any"))
-        except MosaikError:
+        except WrongKey:
             self._counts["key rotations"] += 1
             return "retired the old key"
         finally:

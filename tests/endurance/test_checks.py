@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 
@@ -10,8 +11,8 @@ import pytest
 from mosaik.machines.events import Event
 from mosaik.primitives.ids import PeerId
 from mosaik.streams import Gap
-from tests.endurance import run
-from tests.endurance.member import Listener, Tick
+from tests.endurance import run, workload
+from tests.endurance.member import Listener, Tick, fail_on_unhandled_error
 from tests.endurance.usage import Usage, measure, trends
 from tests.endurance.workload import Mirror
 
@@ -67,3 +68,16 @@ def test_listener_accepts_missing_items_only_after_a_gap() -> None:
 def test_members_use_the_backend_without_a_fault_wrapper(tmp_path: Path) -> None:
     cluster = run.make_cluster(tmp_path, "lmdb")
     assert {node.settings["storage"]["url"] for node in cluster} == {"lmdb"}
+
+
+async def test_error_in_a_callback_ends_the_run() -> None:
+    asyncio.get_running_loop().call_soon(int, "not a number")
+    with pytest.raises(AssertionError, match="Exception in callback"):
+        async with asyncio.timeout(5):
+            await fail_on_unhandled_error()
+
+
+async def test_workload_that_stalls_without_an_error_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workload, "TIMEOUT", 0.1)
+    with pytest.raises(AssertionError, match="there are new reads"):
+        await workload.Workload(3, 0).check_progress()

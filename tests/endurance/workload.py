@@ -41,6 +41,14 @@ _KEYS_PER_WINDOW: Final = 6
 _LOCK_TTL: Final = 3.0
 _FENCE: Final = "data/fence"
 _END_OF_ROUND: Final = "data/end-of-round"
+#: The counts that must rise after every fault. Some calls may fail, so no error shows that they stall.
+_PROGRESS: Final = (
+    "reads through members",
+    "writes through members",
+    "locks",
+    "fenced writes",
+    "timers",
+)
 
 
 async def until(condition: Callable[[], object], what: str) -> None:
@@ -153,6 +161,16 @@ class Workload:
             yield
             is_running = False
 
+    async def check_progress(self) -> None:
+        """Wait, under `load`, until each kind of call has succeeded again."""
+        before = self.counts.copy()
+
+        def has_risen(name: str) -> bool:
+            return self.counts[name] > before[name]
+
+        for name in _PROGRESS:
+            await until(partial(has_risen, name), f"there are new {name}")
+
     def _choose_key(self) -> tuple[Recorder, str]:
         window = self._rng.choice(list(self._windows))
         return self._windows[window], self._rng.choice(_keys_of(window))
@@ -179,9 +197,10 @@ class Workload:
         with suppress(MosaikError):
             if self._rng.random() < 0.5:
                 await recorder.query(site.node, Get(key), client=site.node.name)
+                self.counts["reads through members"] += 1
             else:
                 await recorder.execute(site.node, self._choose_command(key), client=site.node.name)
-            self.counts["calls through members"] += 1
+                self.counts["writes through members"] += 1
 
     async def _book(self, site: Site) -> None:
         draw = self._rng.random()
