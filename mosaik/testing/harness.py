@@ -59,6 +59,8 @@ class MachineHarness(Generic[C, Q, R]):
         self.upgrade(version)
 
     def _load(self, factory: _Factory) -> None:
+        if not callable(factory):
+            raise ConfigError(f"pass the class {type(factory).__name__}, not an instance of it")
         self._factory = factory
         self.machine: Any = factory()
         self._twin = factory()

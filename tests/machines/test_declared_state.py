@@ -8,7 +8,7 @@ import subprocess
 import sys
 import weakref
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
 
@@ -257,3 +257,20 @@ def test_undeclared_mutable_record_is_refused() -> None:
         Assigned()
     with pytest.raises(ConfigError, match=r"Shared\.stats has no annotation"):
         type("Shared", (Machine,), {"stats": Stats()})
+
+
+def test_state_with_dataclass_field_as_default_raises_with_remedy() -> None:
+    with pytest.raises(ConfigError, match=r"Cart\.items: write the default itself"):
+
+        class Cart(Machine, name="cart"):  # pyright: ignore[reportUnusedClass]
+            items: list[int] = field(default_factory=list[int])
+
+
+def test_harness_given_an_instance_raises_with_remedy() -> None:
+    class Cart(Machine, name="cart"):
+        @command
+        def clear(self) -> None: ...
+
+    instance: Any = Cart()
+    with pytest.raises(ConfigError, match="pass the class Cart"):
+        MachineHarness(instance)

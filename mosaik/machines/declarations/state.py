@@ -25,6 +25,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from dataclasses import Field
 from itertools import chain
 from typing import Any, Final, get_args
 
@@ -57,6 +58,8 @@ class Attribute:
         self.set_type: Final = stable_set_type(of)
         cls, items = class_in(of), get_args(bare_type(of))
         self.is_flat: Final = cls in _CONTAINERS and bool(items) and all(map(is_immutable, items))
+        if isinstance(default, Field):
+            raise ConfigError(f"{where}: write the default itself, such as = []; it is copied")
         if problem := _mismatch(of, default):
             raise ConfigError(f"{where}: the default is not of the declared type: {problem}")
         self._default = copy_value(default)
