@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, Unpack
 
 import msgspec
 
 from mosaik._util.validation import Seconds, did_you_mean, seconds
+from mosaik.consensus.parameters import Parameters, dead_voter_timeout
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey, KeyRing
 from mosaik.primitives.ids import Digest
@@ -17,9 +18,6 @@ from mosaik.primitives.membership import GroupSettings, Timeouts
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
-
-if TYPE_CHECKING:  # The consensus core is slow to import, and only a running group needs it.
-    from mosaik.consensus.parameters import Parameters
 
 T = TypeVar("T")
 
@@ -286,8 +284,6 @@ class ConsensusConfig:
 
     def with_settings(self, settings: GroupSettings | None) -> Self:
         """Return the values in force in a group whose log records ``settings``."""
-        from mosaik.consensus.parameters import dead_voter_timeout
-
         if settings is None:
             return self
         changes: dict[str, Any] = {
@@ -340,8 +336,6 @@ class ConsensusConfig:
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
         """Return the core's form of these settings. A ``volatile`` store dies with the process."""
-        from mosaik.consensus.parameters import Parameters
-
         preference = self.leadership
         return Parameters(
             group=group,

@@ -167,7 +167,7 @@ def _main() -> None:
     configure_logging(config.logging)
     small_cache = partial(Parameters, tail_entries=_CACHED_ENTRIES)
     try:
-        with patch("mosaik.consensus.parameters.Parameters", small_cache):
+        with patch("mosaik.groups.config.Parameters", small_cache):
             run_async(_serve(config, writer.report))
     finally:
         writer.close()
