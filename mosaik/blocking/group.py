@@ -23,7 +23,18 @@ class CommittedWatcher(Handle[aio_when.CommittedWatcher]):
     """Conditions on this node's applied index. `When.committed` returns it."""
 
     changed = waits(aio_when.CommittedWatcher.changed)
+    advanced = waits(aio_when.CommittedWatcher.advanced)
+    reverted = waits(aio_when.CommittedWatcher.reverted)
     reaches = waits(aio_when.CommittedWatcher.reaches)
+
+
+class LogWatcher(Handle[aio_when.LogWatcher]):
+    """Conditions on the end of this node's log. `When.log` returns it."""
+
+    changed = waits(aio_when.LogWatcher.changed)
+    advanced = waits(aio_when.LogWatcher.advanced)
+    reverted = waits(aio_when.LogWatcher.reverted)
+    reaches = waits(aio_when.LogWatcher.reaches)
 
 
 class When(Handle[aio_when.When]):
@@ -44,6 +55,10 @@ class When(Handle[aio_when.When]):
     def committed(self) -> CommittedWatcher:
         """Return conditions on the committed entries that this node has applied."""
         return CommittedWatcher(read(self, aio_when.When.committed), timeout=self._timeout)
+
+    def log(self) -> LogWatcher:
+        """Return conditions on the end of this node's log, committed or not."""
+        return LogWatcher(read(self, aio_when.When.log), timeout=self._timeout)
 
 
 class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):

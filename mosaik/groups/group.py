@@ -126,7 +126,7 @@ class Group(Generic[C, Q, R]):
     @property
     def log_position(self) -> Cursor:
         """The term and index of the last entry in this node's log, committed or not."""
-        return self._running.state.log
+        return self._running.state.log.value
 
     @property
     def machine_version(self) -> int:

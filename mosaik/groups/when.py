@@ -2,29 +2,54 @@
 
 from __future__ import annotations
 
-from typing import cast
+from collections.abc import Callable
+from typing import Generic, TypeVar, cast
 
-from mosaik.groups.results import Pending
+from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.position import Index, IndexRange
+from mosaik.primitives.position import Cursor, Index, IndexRange
+
+P = TypeVar("P", Index, Cursor)
 
 
-class CommittedWatcher:
+class _Watcher(Generic[P]):
+    """Conditions on a position. A change is measured against the position at the time of the call."""
+
+    __slots__ = ("_state", "_watch")
+    _watch: Watch[P]
+
+    def __init__(self, state: GroupState, watch: Watch[P]) -> None:
+        self._state, self._watch = state, watch
+
+    def _reaches(self, predicate: Callable[[P], bool]) -> Pending[P]:
+        pending = self._watch.until(predicate)
+        self._state.position_waits[pending] = None
+        return pending
+
+    def changed(self) -> Pending[P]:
+        """Wait until the position changes, and return the new position."""
+        return self._watch.changed()
+
+    def advanced(self) -> Pending[P]:
+        """Wait until the position is above the current one, and return it."""
+        before = self._watch.value
+        return self._watch.until(lambda value: value > before)
+
+    def reverted(self) -> Pending[P]:
+        """Wait until the position is below the current one, and return it.
+
+        The log position reverts when the log is truncated. The applied index reverts only when the
+        state machine is reset, for example because the node moves to another cluster.
+        """
+        before = self._watch.value
+        return self._watch.until(lambda value: value < before)
+
+
+class CommittedWatcher(_Watcher[Index]):
     """Conditions on this node's applied index. `When.committed` returns it."""
 
-    __slots__ = ("_state",)
-
-    def __init__(self, state: GroupState) -> None:
-        self._state = state
-
-    def changed(self) -> Pending[Index]:
-        """Wait until the index differs from the one at the time of the call, and return it.
-
-        It decreases only when the state machine is reset, for example because the node moves to
-        another cluster.
-        """
-        return self._state.applied.changed()
+    __slots__ = ()
 
     def reaches(self, position: int | IndexRange) -> Pending[Index]:
         """Wait until this node has applied an index.
@@ -39,9 +64,31 @@ class CommittedWatcher:
             ClusterLost: The cluster was lost first. An index means nothing in the next one.
         """
         target = position.end if isinstance(position, IndexRange) else position
-        pending = self._state.applied.until(lambda index: index >= target)
-        self._state.position_waits[pending] = None
-        return pending
+        return self._reaches(lambda index: index >= target)
+
+
+class LogWatcher(_Watcher[Cursor]):
+    """Conditions on the end of this node's log, committed or not. `When.log` returns it."""
+
+    __slots__ = ()
+
+    def reaches(self, position: int | IndexRange | Cursor) -> Pending[Cursor]:
+        """Wait until this node's log reaches a position.
+
+        Args:
+            position: An index, a range whose last index is meant, or a cursor. Cursors are compared
+                by term first.
+
+        Returns:
+            The position of the last entry, which may be beyond ``position``.
+
+        Raises:
+            ClusterLost: The cluster was lost first.
+        """
+        if isinstance(position, Cursor):
+            return self._reaches(lambda last: last >= position)
+        target = position.end if isinstance(position, IndexRange) else position
+        return self._reaches(lambda last: last.index >= target)
 
 
 class When:
@@ -122,7 +169,11 @@ class When:
         They watch `Group.applied`, not the commit index. Once ``reaches(index)`` has resolved, a
         weak query on this node reflects the entry at ``index``.
         """
-        return CommittedWatcher(self._state)
+        return CommittedWatcher(self._state, self._state.applied)
+
+    def log(self) -> LogWatcher:
+        """Return conditions on the end of this node's log, committed or not."""
+        return LogWatcher(self._state, self._state.log)
 
 
 def _not_none(pending: Pending[PeerId | None]) -> Pending[PeerId]:

@@ -253,13 +253,15 @@ async def test_handles_of_member_that_outlives_its_volatile_cluster_fail() -> No
         await asyncio.gather(*(each.when().voter() for each in groups))
         lease = await Lock(survivor, "job", ttl=600).acquire()
         reached = survivor.when().committed().reaches(survivor.applied + 1000)
+        appended = survivor.when().log().reaches(survivor.applied + 1000)
         hub.partition(*([each.peer] for each in secrets))
         await asyncio.gather(*(each.close() for each in networks[1:]))
         hub.heal()
         groups += [await join(each) for each in secrets[1:]]
         async with asyncio.timeout(20):
-            with pytest.raises(ClusterLost):
-                await reached
+            for wait in (reached, appended):
+                with pytest.raises(ClusterLost):
+                    await wait
             await lease.lost()
             async with Lock(survivor, "job") as successor:
                 assert successor.token > lease.token

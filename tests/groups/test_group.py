@@ -385,7 +385,7 @@ async def test_error_in_apply_ends_group_with_apply_error(world: World) -> None:
     assert cause.index == group.committed + 1
     await asyncio.gather(waiting, return_exceptions=True)
     with pytest.raises(GroupTerminated):
-        await group.when().committed().changed()
+        await group.when().committed().advanced()
     await group.close()
 
 

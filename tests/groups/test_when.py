@@ -12,7 +12,7 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime.state import GroupState
 from mosaik.groups.when import When
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.position import Index, IndexRange
+from mosaik.primitives.position import Cursor, Index, IndexRange
 
 ME, OTHER = PeerId.from_bytes(b"m" * 32), PeerId.from_bytes(b"o" * 32)
 
@@ -61,17 +61,29 @@ async def test_online_and_quorum_conditions_follow_state(state: GroupState, when
 async def test_committed_conditions_follow_applied_index(state: GroupState, when: When) -> None:
     state.applied.set(Index(5))
     watch = when.committed()
-    changed = watch.changed()
+    changed, advanced, reverted = watch.changed(), watch.advanced(), watch.reverted()
     reached, later = watch.reaches(5), watch.reaches(IndexRange(1, 9))
     assert await reached == 5
     state.applied.set(Index(7))
     assert await changed == 7
+    assert await advanced == 7
     assert not later.done()
-    reverted = watch.changed()
     state.applied.set(Index(0))
     assert await reverted == 0
     state.applied.set(Index(9))
     assert await later == 9
+
+
+async def test_log_conditions_follow_log_position(state: GroupState, when: When) -> None:
+    by_cursor, by_index = when.log().reaches(Cursor(2, 3)), when.log().reaches(5)
+    state.log.set(Cursor(1, 5))
+    assert await by_index == Cursor(1, 5)
+    assert not by_cursor.done()
+    reverted = when.log().reverted()
+    state.log.set(Cursor(1, 4))
+    assert await reverted == Cursor(1, 4)
+    state.log.set(Cursor(2, 3))
+    assert await by_cursor == Cursor(2, 3)
 
 
 @pytest.mark.parametrize(
@@ -89,11 +101,11 @@ async def test_conditions_raise_group_terminated_after_end(
         return terminated
 
     before: Any = getattr(when, wait)()
-    position = when.committed().changed()
-    abandoned = when.committed().changed()
+    position = when.committed().advanced()
+    abandoned = when.log().changed()
     state.end(error)
     after: Any = getattr(when, wait)()
-    for waiters in (before, position, after, when.committed().reaches(1)):
+    for waiters in (before, position, after, when.log().reaches(1)):
         with pytest.raises(GroupTerminated) as ended:
             await waiters
         assert ended.value.__cause__ is cause

@@ -72,7 +72,7 @@ class GroupState:
         self.commit_index = 0
         self.applied: Watch[Index] = Watch(Index(0))
         self.machine_version: Watch[int] = Watch(1)
-        self.log = Cursor()
+        self.log: Watch[Cursor] = Watch(Cursor())
         self.quorum_lost: Watch[bool] = Watch(value=False)
         self.draining: Watch[bool] = Watch(value=False)
         self.commit_history = CommitHistory()
@@ -86,6 +86,7 @@ class GroupState:
         self.online.end(error)
         self.voter.end(error)
         self.applied.end(error)
+        self.log.end(error)
         self.machine_version.end(error)
         self.quorum_lost.end(error)
         self.draining.end(error)
@@ -148,8 +149,8 @@ class StatePublisher:
         """Update the indices. That is enough after a routine step."""
         state = self._state
         state.last_view = view
-        if state.log != (view.last_term, view.last_index):
-            state.log = Cursor(view.last_term, view.last_index)
+        if state.log.value != (view.last_term, view.last_index):
+            state.log.set(Cursor(view.last_term, view.last_index))
         if view.is_leader:
             self.commit_timer.start(view.last_index)
             self.commit_timer.finish(view.commit_index)

@@ -44,7 +44,7 @@ async def test_internal_error_ends_group_at_once(
     def broken(*_: Any) -> None:
         raise IndexError("planted by the test")
 
-    ended = group.when().committed().changed()
+    ended = group.when().committed().advanced()
     if where == "in the core":
         monkeypatch.setattr(step, "_run_timers", broken)
     else:

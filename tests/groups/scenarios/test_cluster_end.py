@@ -24,8 +24,7 @@ async def test_empty_cluster_is_abandoned_for_cluster_with_commands(world: World
     groups = [join(node) for node in nodes]
     await settle(groups)
     await groups[0].execute_many([Counter.Increment(1)] * 7)
-    before = groups[1].applied
-    reverted = groups[1]._running.state.applied.until(lambda index: index < before)
+    reverted = groups[1].when().committed().reverted()
     world.hub.heal()
     await asyncio.wait_for(reverted, 10)
     await settle(groups)

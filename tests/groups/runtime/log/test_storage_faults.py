@@ -134,7 +134,7 @@ async def test_group_ends_with_cause_after_three_store_failures(world: World) ->
     group = join(node, store)
     await group.when().online()
     fault = Fault(store, StoragePoisoned, times=100)
-    ended = group.when().committed().changed()
+    ended = group.when().committed().advanced()
     group.feed(Counter.Increment(1))
     await fault.hit.wait()
     with pytest.raises(GroupTerminated) as error:
@@ -158,7 +158,7 @@ async def test_permanent_store_error_ends_group_without_reopening(
     group = join(node, store)
     await group.when().online()
     fault = Fault(store, error)
-    ended = group.when().committed().changed()
+    ended = group.when().committed().advanced()
     group.feed(Counter.Increment(1))
     await fault.hit.wait()
     with pytest.raises(GroupTerminated) as raised:
@@ -383,7 +383,7 @@ async def test_group_ends_when_its_store_fails_to_notice_a_rollback(
         "cluster": {"hard_state": HardState(store=bytes(16))},
     }
     store.shared._slots[key] = LogSlot(log.identity, replace(log.slot.state, **changes[lost]))
-    ended = group.when().committed().changed()
+    ended = group.when().committed().advanced()
     group._running._on_storage_error(StoragePoisoned("planted by the test"))
     with pytest.raises(GroupTerminated, match="rolled back or replaced") as raised:
         await asyncio.wait_for(ended, 10)
