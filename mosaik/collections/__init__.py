@@ -1,4 +1,4 @@
-"""Replicated collections: `Dict`, `Vec`, `Set`, `Cell` and `PriorityQueue`.
+"""Replicated collections: `Dict`, `Vec`, `Set`, `Cell`, `Once` and `PriorityQueue`.
 
 Each collection is a Raft group of its own. Reads are synchronous and use this node's replica. Writes
 are awaited, are applied exactly once, and return what they did. `Collection` describes what all of
@@ -6,7 +6,7 @@ them share.
 """
 
 from mosaik.collections.base import Collection, CollectionWhen, OpenOptions
-from mosaik.collections.cell import Cell, CellReader
+from mosaik.collections.cell import Cell, CellReader, Once, OnceReader
 from mosaik.collections.dict import Dict, DictReader
 from mosaik.collections.priority_queue import PriorityQueue, PriorityQueueReader, QueueEntry
 from mosaik.collections.set import Set, SetReader
@@ -19,6 +19,8 @@ __all__ = [
     "CollectionWhen",
     "Dict",
     "DictReader",
+    "Once",
+    "OnceReader",
     "OpenOptions",
     "PriorityQueue",
     "PriorityQueueReader",

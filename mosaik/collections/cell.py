@@ -1,4 +1,4 @@
-"""`Cell`, the replicated collection of at most one value."""
+"""`Cell` and `Once`, the replicated collections of at most one value."""
 
 from __future__ import annotations
 
@@ -78,3 +78,33 @@ class Cell(CellReader[T]):
     async def clear(self) -> T | None:
         """Empty the cell. Return its value, or None if there was none."""
         return self._values.decode_optional(await self._write(Put(_KEY, None)))
+
+
+class OnceReader(CellReader[T]):
+    """A read-only handle of a `Once`. It is true if the value has been set."""
+
+    _kind = "once"
+
+
+class Once(OnceReader[T]):
+    """A replicated variable that is set once. The first committed value stays forever."""
+
+    _is_writer = True
+
+    @staticmethod
+    def writer(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> Once[U]:
+        """Open the variable for reading and writing. See `Collection` for the arguments and errors."""
+        return Once(network, name, value_type, options)
+
+    @staticmethod
+    def reader(
+        network: Network, name: str, value_type: TypeOf[U], **options: Unpack[OpenOptions]
+    ) -> OnceReader[U]:
+        """Open the variable for reading only, as an observer. The arguments are those of `writer`."""
+        return OnceReader(network, name, value_type, options)
+
+    async def set(self, value: T) -> bool:
+        """Store a value unless there is one. Return True if this write won; `get` returns the winner."""
+        return await self._write(Exchange(_KEY, None, self._values.encode(value)))

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
-from mosaik.collections import Cell, Dict, PriorityQueue, Set, Vec
+from mosaik.collections import Cell, Dict, Once, PriorityQueue, Set, Vec
 from mosaik.errors import Rejected
 
 KEYS = ["a", "b", "c", "d"]
@@ -178,6 +178,11 @@ class CellModel:
         assert real.get() == self.get()
 
 
+class OnceModel(CellModel):
+    def set(self, value: Any) -> bool:
+        return self.compare_exchange(None, value)
+
+
 class QueueModel:
     def __init__(self, capacity: int | None = None) -> None:
         self.capacity = capacity
@@ -298,6 +303,7 @@ CASES = [
     Case("set", Set.writer, (str,), SetModel, SET),
     Case("vec", Vec.writer, (list[int],), VecModel, VEC),
     Case("cell", Cell.writer, (list[int],), CellModel, CELL),
+    Case("once", Once.writer, (list[int],), OnceModel, {"set": (value,)}),
     Case("queue", PriorityQueue.writer, (int, str, list[int]), QueueModel, QUEUE),
     Case(
         "bounded-queue",

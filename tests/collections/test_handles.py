@@ -19,6 +19,7 @@ from mosaik.collections import (
     Collection,
     Dict,
     DictReader,
+    Once,
     OpenOptions,
     PriorityQueue,
     Set,
@@ -114,12 +115,12 @@ async def test_late_reader_restores_a_snapshot_and_wakes_waiters(
     nodes: Nodes, node: Network
 ) -> None:
     options: OpenOptions = {**ALONE, "snapshots": SnapshotPolicy(keep=1)}
-    cell = Cell.writer(node, "seed", str, **options)
-    assert [await cell.compare_exchange(None, it) for it in ("first", "second")] == [True, False]
-    await cell.group.snapshot()
-    view = Cell.reader(await nodes.start(), "seed", str, **options)
+    once = Once.writer(node, "seed", str, **options)
+    assert [await once.set("first"), await once.set("second")] == [True, False]
+    await once.group.snapshot()
+    view = Once.reader(await nodes.start(), "seed", str, **options)
     assert await view.wait() == "first"
-    assert view.version == cell.version
+    assert view.version == once.version
 
 
 async def test_lagging_reader_goes_from_its_old_state_straight_to_the_snapshot(
@@ -182,7 +183,7 @@ async def test_name_key_kind_types_capacity_and_tickets_select_the_group(node: N
         Cell.writer(node, "a", str, **ALONE),
         Cell.writer(node, "a", int, **other_key),
         Cell.writer(node, "a", int, **tickets),
-        Set.writer(node, "a", int, **ALONE),
+        Once.writer(node, "a", int, **ALONE),
         PriorityQueue.writer(node, "a", int, str, str, **ALONE),
         PriorityQueue.writer(node, "a", int, str, str, capacity=1, **ALONE),
     ]

@@ -1,4 +1,4 @@
-"""The contents and commands of `Dict`, `Set` and `Cell`: a dict of encoded keys and values."""
+"""The contents and commands of `Dict`, `Set`, `Cell` and `Once`: a dict of encoded keys and values."""
 
 from __future__ import annotations
 
