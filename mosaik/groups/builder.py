@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from copy import copy
 from inspect import isasyncgenfunction, iscoroutinefunction
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, Protocol, Self, TypeVar
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.config import ConsensusConfig, GroupConfig
@@ -51,8 +51,15 @@ class Joiner(Protocol):
     ) -> Group[C, Q, R]: ...
 
 
+class BuilderOrderError(ConfigError, AttributeError):
+    """A builder step was called at a stage that does not allow it."""
+
+
 class _Stage:
     """The steps that every stage offers."""
+
+    #: For each step that this stage does not allow, the reason to report.
+    _misplaced: ClassVar[dict[str, str]] = {}
 
     def __init__(
         self,
@@ -123,9 +130,24 @@ class _Stage:
     def _config(self, machine: StateMachine[Any, Any, Any]) -> GroupConfig:
         return GroupConfig(self._key, self._consensus, machine.signature(), self._auth)
 
+    if not TYPE_CHECKING:  # Type checkers must report a misplaced step as missing.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            hint = self._misplaced.get(name)
+            if hint is None:
+                raise AttributeError(f"{type(self).__name__} has no attribute {name!r}")
+            raise BuilderOrderError(f"{name}() cannot be called at this stage: {hint}")
+
 
 class KeyStage(_Stage):
     """The builder stage after `Groups.with_key`."""
+
+    _misplaced: ClassVar[dict[str, str]] = {
+        "with_log_storage": (
+            "the storage is typed by the machine's command type, so call with_state_machine() first"
+        ),
+        "with_key": "the group already has a key",
+    }
 
     def with_state_machine(self, machine: StateMachine[C, Q, R]) -> MachineStage[C, Q, R]:
         """Return a new stage with the state machine that the group replicates.
@@ -210,6 +232,10 @@ class _Joinable(_Stage, Generic[C, Q, R]):
 class MachineStage(_Joinable[C, Q, R]):
     """The builder stage after `KeyStage.with_state_machine`."""
 
+    _misplaced: ClassVar[dict[str, str]] = {
+        "with_state_machine": "the group already has a state machine"
+    }
+
     def with_log_storage(
         self,
         storage: str | Storage[C] | Store,
@@ -236,6 +262,11 @@ class MachineStage(_Joinable[C, Q, R]):
 
 class StorageStage(_Joinable[C, Q, R]):
     """The builder stage after `MachineStage.with_log_storage`."""
+
+    _misplaced: ClassVar[dict[str, str]] = {
+        "with_state_machine": "the group already has a state machine, and its storage is typed by it",
+        "with_log_storage": "the group already has a storage",
+    }
 
 
 def _require_snapshot_pair(machine: type[StateMachine[Any, Any, Any]]) -> None:

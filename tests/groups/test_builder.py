@@ -64,12 +64,22 @@ async def test_join_warns_when_node_has_data_dir_but_no_store(
         assert ("no store is configured" in caplog.text) == warned
 
 
-async def test_stage_offers_only_the_steps_that_may_follow(node: FakeNode) -> None:
-    keyed = node.groups.with_key(KEY)
-    machined = keyed.with_state_machine(Counter())
+async def test_misplaced_step_raises_error_with_hint(node: FakeNode) -> None:
+    keyed: Any = node.groups.with_key(KEY)
+    machined: Any = node.groups.with_key(KEY).with_state_machine(Counter())
+    stored: Any = node.groups.with_key(KEY).with_state_machine(Counter()).with_log_storage("memory")
+    with pytest.raises(ConfigError, match="call with_state_machine"):
+        keyed.with_log_storage("memory")
+    with pytest.raises(ConfigError, match="already has a key"):
+        keyed.with_key(KEY)
+    with pytest.raises(ConfigError, match="already has a state machine"):
+        machined.with_state_machine(Counter())
+    with pytest.raises(ConfigError, match="already has a storage") as error:
+        stored.with_log_storage("memory")
+    assert isinstance(error.value, AttributeError)
     assert not hasattr(keyed, "with_log_storage")
-    assert not hasattr(machined, "with_state_machine")
-    assert not hasattr(machined.with_log_storage("memory"), "with_log_storage")
+    with pytest.raises(AttributeError, match="no attribute"):
+        keyed.with_something()
 
 
 async def test_step_refuses_argument_of_wrong_type(node: FakeNode) -> None:
