@@ -33,7 +33,7 @@ _NOT_VERIFIED: Final = 7
 #: The rules of ``--quick``: those that new stores fail most often, and that take at most seconds.
 _QUICK: Final = (
     *("LOG-02", "LOG-07", "LOG-09", "BATCH-01", "GROUP-01", "IDENT-01", "READ-06"),
-    *("KILL-01", "POWER-05", "ERR-02", "CORR-03"),
+    *("KILL-01", "POWER-01", "POWER-02", "POWER-05", "ERR-02", "CORR-03"),
 )
 
 

@@ -97,9 +97,11 @@ def test_new_name_may_be_lost_until_directory_is_synced(machine: Machine) -> Non
     unsynced = machine.disk.add_crash_point("")
     assert {"new": b"x"} in trees(unsynced)
     assert {"a": b"x"} in trees(unsynced)
+    assert not unsynced.is_durable_path("a")
     machine.sync(machine.root)
     synced = machine.disk.add_crash_point("")
     assert trees(synced) == [{"a": b"x"}]
+    assert synced.is_durable_path("a")
 
 
 def test_synced_file_may_be_lost_with_its_unsynced_parent(machine: Machine) -> None:
@@ -142,6 +144,7 @@ def test_unsynced_rename_may_be_lost(machine: Machine) -> None:
     machine.disk.name([("new", None), ("old", fresh.number)], "rename", machine.clock.tick())
     point = machine.disk.add_crash_point("")
     assert trees(point) == [{"old": b"1", "new": b"2"}, {"old": b"2"}]
+    assert not point.is_durable_path("old")
 
 
 def test_rename_across_directories_is_atomic(machine: Machine) -> None:
@@ -325,7 +328,7 @@ def test_thorough_option_checks_every_crash_state(
     every = minimum + len(list(crash_states(points, random.Random(0))))
 
     def recorded(_: RuleContext) -> power.Recording:
-        return power.Recording(Path(), machine.disk, ())
+        return power.Recording(Path(), (), machine.disk, ())
 
     monkeypatch.setattr(power, "record", recorded)
     monkeypatch.setattr(power, "Reopener", LosslessReopener)

@@ -33,7 +33,10 @@ CORRECT = "journal"
 #: that the mutant fails for the intended reason.
 CAUGHT_BY = {
     "accepts-gaps": ("LOG-11", "a batch with a gap should raise InvalidBatch, but succeeded"),
-    "acks-early": ("POWER-03", "Missing: fsync of the file {dir}/store/journal"),
+    "acks-early": (
+        "POWER-01",
+        "was acknowledged after pwrite64(journal) without a completed sync",
+    ),
     "acks-full": (
         "ERR-04",
         "(journal) failed with ENOSPC: expected step 9, observed the state of step 8",
@@ -48,7 +51,10 @@ CAUGHT_BY = {
     "dies-of-corruption": ("CORR-01", "a crash: the worker process died with SIGSEGV"),
     "dies-of-holes": ("POWER-04", "a crash: the worker process died with SIGSEGV"),
     "falls-back": ("CORR-03", "with store/journal deleted: observed the state of step"),
-    "forgets-directory": ("POWER-03", "Missing: fsync of the directory {dir}/store"),
+    "forgets-directory": (
+        "POWER-02",
+        "a parent directory was not synced after its entries changed",
+    ),
     "forgets-vote": ("KILL-01", "expected step 2, observed the state of step 1"),
     "half-commits": ("POWER-03", "was acknowledged, but observed a state that matches no step: a:"),
     "holds-back": ("READ-01", "entries acknowledged in batches of 7, a read saw 4"),
@@ -103,8 +109,8 @@ CAUGHT_BY = {
         "(journal) failed with EIO: expected StoragePoisoned, observed ack 9",
     ),
     "truncates-lazily": (
-        "POWER-03",
-        "step 4\nMissing: fsync of the file {dir}/store/journal",
+        "POWER-01",
+        "was acknowledged after pwrite64(journal) without a completed sync",
     ),
     "unchecked": (
         "CORR-01",
@@ -116,8 +122,9 @@ CAUGHT_BY = {
 #: Correct backends that work in an unusual way, and the rules that must accept them.
 ALSO_CORRECT = (
     ("needs-disk", "KILL-01"),
-    ("syncs-all", "POWER-03"),
+    ("syncs-all", "POWER-01"),
     ("syncs-times", "KILL-03"),
+    ("writes-at-once", "POWER-01"),
     ("writes-at-once", "POWER-03"),
 )
 
@@ -275,7 +282,7 @@ def test_server_kill_rule_is_not_applicable_to_local_store() -> None:
     assert run_server_kill_rule(backend(CORRECT)).outcome is RuleOutcome.NOT_APPLICABLE
 
 
-@pytest.mark.parametrize("id_", ["POWER-03", "KILL-03", "ERR-02"])
+@pytest.mark.parametrize("id_", ["POWER-01", "POWER-03", "KILL-03", "ERR-02"])
 def test_backend_that_writes_through_mapping_is_not_verified(id_: str) -> None:
     skip_without_strace("POWER")
     result = run_by_id(f"{CORRECT}-maps", id_)

@@ -13,8 +13,8 @@ from tests.storage.stores import ROOT, require
 
 #: One test of the kit itself and one conformance test.
 TESTS = (
-    "tests/testing/storage/test_mutants.py::test_correct_backend_passes_rule[POWER-03]",
-    "tests/testing/storage/test_conformance.py::TestLmdb::test_rule[POWER-03]",
+    "tests/testing/storage/test_mutants.py::test_correct_backend_passes_rule[POWER-01]",
+    "tests/testing/storage/test_conformance.py::TestLmdb::test_rule[POWER-01]",
 )
 
 

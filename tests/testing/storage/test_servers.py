@@ -44,14 +44,14 @@ def run(rule: str, backend: BackendUnderTest) -> RuleResult:
 
 def on_redis(settings: str) -> BackendUnderTest:
     skip_without_redis()
-    skip_without_strace("POWER-03")
+    skip_without_strace("POWER-01")
     return BackendUnderTest(URL, server=f"{REDIS} {settings}")
 
 
 @pytest.mark.slow
 def test_redis_that_syncs_every_write_passes_kill_and_power_rules() -> None:
     backend = on_redis(ALWAYS)
-    for rule in ("IDENT-01", "KILL-03", "KILL-04", "POWER-03"):
+    for rule in ("IDENT-01", "KILL-03", "KILL-04", "POWER-01", "POWER-02"):
         result = run(rule, backend)
         assert result.outcome is RuleOutcome.PASSED, result
 
@@ -60,7 +60,7 @@ def test_redis_that_syncs_every_write_passes_kill_and_power_rules() -> None:
 @pytest.mark.parametrize(
     ("settings", "rule", "detail"),
     [
-        (EVERYSEC, "POWER-03", "Missing: fsync of the file {dir}/server/appendonlydir/"),
+        (EVERYSEC, "POWER-01", "incr.aof) without a completed sync"),
         (NO_PERSISTENCE, "KILL-04", "observed the state of step 0"),
     ],
     ids=["everysec", "no persistence"],

@@ -29,14 +29,14 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
     stores.RotatesByRename: ("POWER-05", r"rename\(next, log\+\).*\n.* directory {dir}/store$"),
     stores.CheckpointsWithoutSync: ("POWER-05", r"Missing: fsync of the file {dir}/store/base$"),
     stores.CompactsBeforeSync: ("POWER-05", r"without write\(merged\).*\n.* file {dir}/store/log$"),
-    stores.SyncsOnlyWhenNew: ("POWER-03", r"step 14 was ack.*\n.* file {dir}/store/log$"),
-    stores.DeletesWithoutSync: ("POWER-03", r"step 10 was ack.*\n.* file {dir}/store/log$"),
+    stores.SyncsOnlyWhenNew: ("POWER-01", r"step 9 was acknowledged after write\(log\) without"),
+    stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
     stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
     stores.HidesTheCause: ("ERR-01", r"fsync\(log\) failed with EIO: .* still trusts"),
     stores.TakesFailedSyncForFullDisk: ("ERR-11", r"fsync\(log\) failed with ENOSPC.*power lost"),
     stores.CompressesAndNeverFrees: ("SPACE-01", r"were pruned, the files take \d+ MiB"),
     stores.CreatesInPlace: ("CREATE-01", r"the store was new, but .*unknown format"),
-    stores.SqliteOff: ("POWER-03", r"Missing: fsync of the file {dir}/store-wal$"),
+    stores.SqliteOff: ("POWER-01", r"step 1 was acknowledged after .*store-wal.* without"),
     stores.SqliteWal: ("ERR-02", r"power lost before"),
 }
 
@@ -69,7 +69,7 @@ def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
     [
         (stores.Compacts, "POWER-05"),
         (stores.CreatesInPlace, "POWER-03"),
-        (stores.SqliteWal, "POWER-03"),
+        (stores.SqliteWal, "POWER-01"),
         (stores.SqliteWal, "ERR-01"),
         (stores.SqliteWal, "ERR-11"),
     ],
@@ -84,7 +84,7 @@ def test_store_with_files_outside_its_directory_is_not_verified(
 ) -> None:
     skip_without_strace("POWER")
     monkeypatch.setenv("BLOB_DIR", str(tmp_path))
-    rule = next(each for each in rules() if each.id == "POWER-03")
+    rule = next(each for each in rules() if each.id == "POWER-01")
     result = run_rule(rule, BackendUnderTest.for_class(stores.SpillsElsewhere))
     assert result.outcome is RuleOutcome.NOT_VERIFIED, result.detail
     assert f"the store writes to {tmp_path}" in result.detail

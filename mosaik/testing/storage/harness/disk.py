@@ -196,12 +196,15 @@ class CrashPoint:
     """The state of the disk model at a moment when the power may fail.
 
     ``acknowledged`` is the last such step, or -1 if the store had not finished opening. ``before``
-    describes the next event.
+    describes the next event, and ``reply`` is what the worker sent just before this point, if anything.
     """
 
-    def __init__(self, nodes: Sequence[Inode], acknowledged: int, before: str) -> None:
+    def __init__(
+        self, nodes: Sequence[Inode], acknowledged: int, before: str, reply: str = ""
+    ) -> None:
         self.acknowledged: Final = acknowledged
         self.before: Final = before
+        self.reply: Final = reply
         self._nodes: Final = [
             _InodeSnapshot(n, n.content, n.names, tuple(n.changes)) for n in nodes
         ]
@@ -253,6 +256,20 @@ class CrashPoint:
                 not_grown.update(change.nodes)
         return frozenset(persisted)
 
+    def is_durable_path(self, path: str) -> bool:
+        """Return True if `path` refers to the same inode after any crash at this point."""
+        number: int | None = 0
+        for name in PurePosixPath(path).parts:
+            if number is None:
+                return False
+            snapshot = self._nodes[number]
+            durable = [m.change for m in snapshot.changes if m.state is SyncState.DURABLE]
+            number = _apply_name_changes(number, snapshot.names, durable).get(name)
+            every = [tracked.change for tracked in snapshot.changes]
+            if number != _apply_name_changes(snapshot.node.number, snapshot.names, every).get(name):
+                return False
+        return number is not None
+
     def tree(
         self,
         persisted: Collection[int],
@@ -295,9 +312,9 @@ class DiskModel:
         self.acknowledged = -1
         self.points: list[CrashPoint] = []
 
-    def add_crash_point(self, before: str) -> CrashPoint:
+    def add_crash_point(self, before: str, reply: str = "") -> CrashPoint:
         """Record the current state as a crash point, and return it."""
-        point = CrashPoint(self.nodes, self.acknowledged, before)
+        point = CrashPoint(self.nodes, self.acknowledged, before, reply)
         self.points.append(point)
         return point
 

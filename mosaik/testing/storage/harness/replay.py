@@ -92,7 +92,7 @@ class SyscallReplay:
         elif word == "opened":
             self.disk.acknowledged = max(self.disk.acknowledged, 0)
         if word in {"ack", "opened"}:
-            self.disk.add_crash_point(f"the first call after {reply!r}")
+            self.disk.add_crash_point(f"the first call after {reply!r}", reply)
 
     # Paths and file descriptors
 

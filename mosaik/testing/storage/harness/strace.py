@@ -20,6 +20,7 @@ WRITES: Final = ("write", "writev", "pwrite64", "pwritev", "pwritev2")
 #: The sync calls that can report a failure. `sync` cannot.
 FAILING_SYNCS: Final = ("fsync", "fdatasync", "msync", "syncfs")
 SYNCS: Final = (*FAILING_SYNCS, "sync")
+_SYNCS_ALL: Final = ("syncfs", "sync")
 #: The calls that can fail with ENOSPC.
 ALLOCATING_CALLS: Final = (*WRITES, "ftruncate", "fallocate")
 #: The beginnings of the names of calls whose string arguments are paths.
@@ -100,6 +101,15 @@ class Syscall(NamedTuple):
     def is_synchronous(self) -> bool:
         """Whether this is a synchronous write, or opens a file for synchronous writes."""
         return "SYNC" in self.flags
+
+    def is_sync_of(self, path: str) -> bool:
+        """Return True if this is a successful sync of `path`.
+
+        `sync` and `syncfs` count for every file, because a store is on a single file system.
+        """
+        if self.result < 0 or self.name not in SYNCS:
+            return False
+        return self.name in _SYNCS_ALL or any(each.path == path for each in self.descriptors)
 
     @property
     def _bare(self) -> str:

@@ -1,7 +1,8 @@
 """POWER rules: acknowledged writes survive a power failure, and unacknowledged ones do no harm.
 
 Each rule traces one run in which a store is created, written, closed, reopened and written again.
-It then opens the disk states that a power failure could leave at any point of the run (see
+POWER-01 and POWER-02 check the order of writes, syncs and acknowledgements. The others open the
+disk states that a power failure could leave at any point of the run (see
 `mosaik.testing.storage.harness.disk`).
 
 That run writes about 100 KB, so that hundreds of its states can be opened. POWER-05 traces
@@ -12,7 +13,7 @@ only the states that are most likely to show a fault.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -29,7 +30,13 @@ from mosaik.testing.storage.harness.crash_states import (
 from mosaik.testing.storage.harness.disk import CrashPoint, DiskModel
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.harness.replay import SyscallReplay
-from mosaik.testing.storage.harness.strace import WRITES, Syscall, trace_syscalls
+from mosaik.testing.storage.harness.strace import (
+    SYNCS,
+    WRITES,
+    Syscall,
+    synchronous_descriptors,
+    trace_syscalls,
+)
 from mosaik.testing.storage.rule import Guarantee, rule
 from mosaik.testing.storage.workload import HEAVY_STEPS
 
@@ -47,6 +54,7 @@ class Recording(NamedTuple):
     """A traced run of the workload. Its crash states must be opened in `directory`."""
 
     directory: Path
+    calls: Sequence[Syscall]
     disk: DiskModel
     store_ids: tuple[str, ...]
     seed: int | str = 0
@@ -55,6 +63,11 @@ class Recording(NamedTuple):
     def points(self, *, creation: bool = False) -> list[CrashPoint]:
         """Return the crash points after the store was first opened, or with `creation` those before."""
         return [point for point in self.disk.points if (point.acknowledged < 0) == creation]
+
+    @property
+    def synchronous_files(self) -> set[tuple[int, str]]:
+        """The descriptor and path of every file that was opened for synchronous writes."""
+        return synchronous_descriptors(self.calls)
 
 
 def record(context: RuleContext, *, heavy: bool = False) -> Recording:
@@ -89,7 +102,7 @@ def record(context: RuleContext, *, heavy: bool = False) -> Recording:
         path: on_disk[path] for path in on_disk.keys() - mapped
     }:
         raise NotVerifiable("the store changes its files in ways that cannot be traced")
-    return Recording(directory, disk, store_ids, seed, steps)
+    return Recording(directory, calls, disk, store_ids, seed, steps)
 
 
 def _require_contained(calls: Sequence[Syscall], directory: Path) -> None:
@@ -99,6 +112,36 @@ def _require_contained(calls: Sequence[Syscall], directory: Path) -> None:
     for path in map(Path, sorted(opened & written)):
         if not path.is_relative_to(directory) and path.is_file():
             raise NotVerifiable(f"the store writes to {path}; keep all of its files in {{dir}}")
+
+
+@rule("POWER-01", Guarantee.POWER_SAFE)
+def sync_before_ack(context: RuleContext) -> None:
+    """A commit is synced after it is written and before it is acknowledged."""
+    run = record(context)
+    for step, calls in _commits(run):
+        if not _durable_files(calls, run):
+            written = [str(call) for call in calls if _is_data_write(call, run.directory)]
+            raise RuleViolation(
+                f"step {step} was acknowledged after "
+                f"{', '.join(written) or 'no write at all'} without a completed sync"
+            )
+
+
+@rule("POWER-02", Guarantee.POWER_SAFE)
+def directories_synced(context: RuleContext) -> None:
+    """Before a commit is acknowledged, the directory entries of the files that hold it are synced."""
+    run = record(context)
+    points = {point.reply: point for point in run.disk.points if point.reply}
+    for step, calls in _commits(run):
+        for path in _durable_files(calls, run):
+            names = [*reversed(Path(path).parents), Path(path)]
+            point = points[f"ack {step}"]
+            if name := next((each for each in names if not point.is_durable_path(str(each))), None):
+                raise RuleViolation(
+                    f"step {step} depends on {path}, which a power failure may remove or "
+                    "replace: a parent directory was not synced after its entries changed"
+                    f"\nMissing: fsync of the directory {Path('{dir}', name).parent}"
+                )
 
 
 @rule("POWER-03", Guarantee.POWER_SAFE)
@@ -215,3 +258,44 @@ def _explain(
             kind = "directory" if node.directory else "file"
             missing.append(f"fsync of the {kind} {Path('{dir}', node.path)}")
     return f"{crash}: {problem}" + (f"\nMissing: {', '.join(missing)}" if missing else "")
+
+
+def _commits(run: Recording) -> Iterator[tuple[int, list[Syscall]]]:
+    """Yield each step with the calls between its start and its acknowledgement."""
+    calls: list[Syscall] = []
+    for call in run.calls:
+        word, _, number = call.reply.partition(" ")
+        if word == "begin":
+            calls = []
+        elif word == "ack":
+            yield int(number), calls
+        calls.append(call)
+
+
+def _is_data_write(call: Syscall, directory: Path) -> bool:
+    if call.name not in WRITES or call.result < 0:
+        return False
+    path = Path(call.descriptors[0].path)
+    # A truncation also writes and syncs the watermark, but that does not make the batch durable.
+    return path.is_relative_to(directory) and not path.name.endswith("watermark")
+
+
+def _durable_files(calls: Sequence[Syscall], run: Recording) -> set[str]:
+    """Return the relative paths of the files whose last write in `calls` was made durable."""
+    written: dict[str, int] = {}
+    done: set[str] = set()
+    for call in calls:
+        if _is_data_write(call, run.directory):
+            opened = call.descriptors[0]
+            written[opened.path] = call.ended
+            done.discard(opened.path)
+            if call.is_synchronous or opened[:2] in run.synchronous_files:
+                done.add(opened.path)
+        elif call.name in SYNCS:
+            done |= {p for p, ended in written.items() if ended < call.began and call.is_sync_of(p)}
+        elif call.name.startswith(("rename", "unlink")) and call.result >= 0:
+            old, *new = [text.decode(errors="surrogateescape") for text in call.strings]
+            if old in done:  # The synced file was renamed or removed.
+                done.remove(old)
+                done.update(new)
+    return {str(Path(path).relative_to(run.directory)) for path in done}

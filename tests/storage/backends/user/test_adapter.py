@@ -541,7 +541,7 @@ def test_documented_store_passes_rule(rule: Rule) -> None:
 @pytest.mark.slow
 def test_kit_finds_a_store_that_does_not_sync() -> None:
     result = run_rule(
-        next(each for each in rules() if each.id == "POWER-03"),
+        next(each for each in rules() if each.id == "POWER-01"),
         BackendUnderTest.for_class(NeverSyncs),
     )
     if result.outcome is RuleOutcome.NOT_VERIFIED:
