@@ -7,8 +7,6 @@ docs/reference/configuration.md describes each setting.
 An unknown setting is an error. The message names its source and the most similar known setting.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import tomllib

@@ -22,8 +22,6 @@ The epoll set of asyncio's event loop is shared with the child as well. A child 
 store has synced. So in the child such a loop gets a set and a wake-up socket of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

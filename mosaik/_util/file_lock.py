@@ -8,8 +8,6 @@ The file holds the owner's process id, for error messages only. It is never dele
 processes could then lock different files with the same name.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import weakref

@@ -4,8 +4,6 @@ Syncing a file makes its contents durable, but not its name. A new or renamed fi
 loss only after its directory has been synced too.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

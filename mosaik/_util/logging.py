@@ -1,7 +1,5 @@
 """Rate-limited logging for events that an unauthenticated peer can cause."""
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Final

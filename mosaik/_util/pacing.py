@@ -1,7 +1,5 @@
 """The pace of retries, of bulk data, and of work that unauthenticated peers can cause."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

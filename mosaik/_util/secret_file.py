@@ -5,8 +5,6 @@ By default a secret must belong to the user of this process and be accessible to
 with a pod (``fsGroup``). A secret that is accessible to all users is refused in both cases.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

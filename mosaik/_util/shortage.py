@@ -1,7 +1,5 @@
 """Recognizing errors that a lack of file descriptors, kernel memory or threads has caused."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from errno import EMFILE, ENFILE, ENOMEM

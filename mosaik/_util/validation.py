@@ -1,7 +1,5 @@
 """Validation of settings: durations, node names, and suggestions for misspelled names."""
 
-from __future__ import annotations
-
 import math
 import re
 import socket

@@ -15,8 +15,6 @@ The copy refers to the same snapshot as the source. If it gets a snapshot store 
 is copied before any log is written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Summarizes the logs in a stopped node's store, reading only their metadata and their ends."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

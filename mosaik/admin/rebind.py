@@ -9,8 +9,6 @@ A snapshot is rewritten for the new group id with the same chunks. A new state m
 to restore them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from pathlib import Path
 from typing import Any, Final, NamedTuple

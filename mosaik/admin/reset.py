@@ -7,8 +7,6 @@ for confirmation in between.
 A log's snapshots are deleted after the log, unless another store of the node may need them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

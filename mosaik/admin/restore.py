@@ -26,8 +26,6 @@ also gets the new cluster id, because a member installs only snapshots of its ow
 configurations stay: like the entries that it replaces, they precede the new configuration.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Read every entry of a stopped node's logs, past corrupt ones, to verify or to print them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Loads a node's configuration, and the group key and state machine that it names."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """``mosaik key``: manage group keys, credentials and ticket keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Command groups that import a command only when it runs, to keep ``--help`` fast."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib import import_module
 from typing import Any, Final, NamedTuple

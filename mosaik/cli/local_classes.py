@@ -1,7 +1,5 @@
 """Lets the command line import an application's classes from the working directory."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """``mosaik recover``: repair corrupt logs, or force a new cluster after permanent quorum loss."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``mosaik ticket``: issue tickets, which are JSON Web Tokens."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

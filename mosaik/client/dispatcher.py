@@ -29,8 +29,6 @@ queue and their own frames. Repeating one is harmless, so they are retried and f
 index catches up before it runs a query.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from bisect import bisect_left, insort

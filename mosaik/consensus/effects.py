@@ -1,7 +1,5 @@
 """The outputs of `Consensus.step`. The driver carries them out and makes no protocol decisions itself."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Any, Final
 

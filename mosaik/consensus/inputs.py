@@ -4,8 +4,6 @@ A request of a local caller carries a `token` of the driver's choice. Its result
 token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

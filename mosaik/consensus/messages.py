@@ -6,8 +6,6 @@ is for. Terms of different clusters are not comparable, so the receiver checks t
 Messages are encoded by tag and field position. Never renumber a tag or reorder fields.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated, Final
 

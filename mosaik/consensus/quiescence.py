@@ -14,8 +14,6 @@ Safety does not depend on any of this. To the core, a quiescent period is a paus
 `Resumed` moves only timers. It confirms no round, so a read still needs replies from a quorum.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from mosaik.consensus.inputs import Resumed

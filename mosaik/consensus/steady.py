@@ -20,8 +20,6 @@ effect. `can_wait` recognizes the others, and a driver may leave them for the ne
 safe, because the core cannot tell it from a slower disk or network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from mosaik.consensus.inputs import Input, Persisted, Received

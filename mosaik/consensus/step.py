@@ -20,8 +20,6 @@ A `Status` is always accepted. Any other message must pass these checks before i
 * A Raft message from a replica that seems to have been rolled back is answered with `RolledBack`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import Any, Final, assert_never

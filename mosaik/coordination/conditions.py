@@ -1,7 +1,5 @@
 """`Key`, with which the conditions of a transaction are written as comparisons."""
 
-from __future__ import annotations
-
 from typing import Final, Generic, TypeVar
 
 from mosaik.machines.key_value import Compare, Range

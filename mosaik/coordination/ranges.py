@@ -1,7 +1,5 @@
 """The caller's side of a read in steps; see `mosaik.machines.key_value.ranges`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from heapq import merge

@@ -1,7 +1,5 @@
 """What the handles need from a `Client` or a `Group`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast

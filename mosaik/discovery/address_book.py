@@ -9,8 +9,6 @@ Any peer can claim to be in a group, under any number of keys. A member that was
 is therefore never evicted in favour of an unverified one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Container, Iterator

@@ -10,8 +10,6 @@ An attacker can fill the table with made-up peers. A peer that is known to exist
 directly connected, therefore evicts a random peer that is known only through gossip.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from enum import Enum

@@ -1,7 +1,5 @@
 """Configuration of discovery."""
 
-from __future__ import annotations
-
 import msgspec
 
 from mosaik.errors import ConfigError

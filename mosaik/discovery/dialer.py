@@ -14,8 +14,6 @@ Failed dials are retried with exponential backoff and jitter, so that nodes do n
 lockstep.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The discovery service of a node: it publishes the node's entry and tracks those of its peers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The state of one gossip link: its rate limits, queues and catalog synchronization."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The issuer's keys and the ticket file of a configured node. Both can be reloaded while it runs."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

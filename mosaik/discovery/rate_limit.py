@@ -6,8 +6,6 @@ that exceeds it. The sender stays well below it, and queues only the newest upda
 which is all that the receiver needs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.discovery.config import DiscoveryConfig

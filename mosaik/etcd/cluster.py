@@ -4,8 +4,6 @@ A member publishes the URLs of its front in its peer entry, as tickets of one cl
 class, so they grant nothing.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.etcd.call import Call

@@ -6,8 +6,6 @@ append to an `Output` and yield before each further step. This relies on a prope
 concatenation of two encoded messages is their merge.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """`Front`, which finds the node's `KeyValue` group and hands each call to its service."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ A stream is one request whose body holds JSON objects, and a chunked response wi
 line per chunk. The connection keeps reading while a call runs, so it notices when the client has gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

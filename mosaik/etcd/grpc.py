@@ -8,8 +8,6 @@ Most calls have one small reply. Its three frames are built here, because h2 nee
 group needs for a put.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Iterable, Iterator

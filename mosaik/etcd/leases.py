@@ -5,8 +5,6 @@ contender puts ``NAME/LEASE`` with its lease, and the key with the lowest create
 contender waits for the key just before its own. These locks are unrelated to `mosaik.coordination.Lock`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from math import ceil

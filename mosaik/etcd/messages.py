@@ -7,8 +7,6 @@ A field is ``TYPE name``. Its number follows the previous one, unless ``=N`` giv
 ``A|B`` is an enum that counts from 0, and fields that are joined by ``or`` form the oneof ``choice``.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Without TLS, the port listens on loopback only, and every local process has all 
 a client must present a certificate, and has the rights that ``[etcd.clients]`` gives to its common name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

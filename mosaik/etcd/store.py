@@ -1,7 +1,5 @@
 """`Store`, the front's access to the `KeyValue` group. Every request passes the client's rights here."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The interface between a group and the node that hosts it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Protocol

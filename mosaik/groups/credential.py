@@ -11,8 +11,6 @@ the same secret from the claims, so it stores no credentials, and changed claims
 member answers with a signature instead of an HMAC, because every holder of a credential could compute that.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The group key: the secret that members share, and the proof that a peer knows it."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import os

@@ -19,8 +19,6 @@ A leader that an application or operator has chosen is *pinned* (`mosaik.consens
 stays. A move is an ordinary leadership transfer, so nothing here affects safety.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress

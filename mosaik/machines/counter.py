@@ -1,7 +1,5 @@
 """A replicated integer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, TypeAlias
 

@@ -15,8 +15,6 @@ watcher, which makes a slow watcher free: it either finds its next event or gets
 So does a revision of an earlier cluster, because `EventHistory.start_at` continues above it.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator

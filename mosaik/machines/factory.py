@@ -1,7 +1,5 @@
 """Creation of the state machine that a configuration file names."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any, TypeGuard
 

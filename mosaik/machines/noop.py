@@ -1,7 +1,5 @@
 """A state machine without state, for groups that only elect a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -12,8 +12,6 @@ A snapshot copies nothing and does not need the index. It takes the segments as 
 write to each of them afterwards replaces that segment with a copy.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, MutableMapping
 from itertools import chain

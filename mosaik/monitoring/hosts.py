@@ -4,8 +4,6 @@ A private address is meant to keep others out. But a web page can point its own 
 read the responses (DNS rebinding). A server therefore refuses names that anyone could have registered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from fnmatch import fnmatchcase

@@ -8,8 +8,6 @@ sums over all groups. Series with a ``group`` label are exported for a limited n
 ``mosaik_problems`` covers all groups, so an alert on it misses none.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate

@@ -14,8 +14,6 @@ A message does not name its key. Whatever holds messages names the keys by `Encr
 checks these first. A message that then fails authentication is corrupt, and not a sign of a wrong key.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

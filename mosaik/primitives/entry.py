@@ -29,8 +29,6 @@ Raft's Log Matching Property (thesis §3.5). The chain detects when one of its a
 violated.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable
 from enum import IntEnum

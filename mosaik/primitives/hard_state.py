@@ -4,8 +4,6 @@ Consensus produces these values and storage persists them. They are the only typ
 share.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, Generic, NamedTuple, TypeVar
 

@@ -4,8 +4,6 @@ An identifier is either a BLAKE3 hash or 32 raw bytes. A string of exactly 64 he
 parsed, so a printed id can be typed back in. Any other input is hashed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Final, Self

@@ -1,7 +1,5 @@
 """The log's record of the state machine version in force, and of that version's command schema."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, Final
 

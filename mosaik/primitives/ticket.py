@@ -1,7 +1,5 @@
 """Tickets: the credentials that a peer presents to join a group."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Name the file of a backup, and write it so that it appears complete or not at all."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -25,8 +25,6 @@ Terms
 ``mosaik storage check`` tests them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 

@@ -17,8 +17,6 @@ An engine may also implement `Fenced` or `SavesCopy`. `mosaik.storage.EnginePlug
 backend.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 from pathlib import Path

@@ -8,8 +8,6 @@ methods itself. The data is then laid out differently (`mosaik.storage.backends.
 a store written in one way cannot be opened in the other.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from pathlib import Path

@@ -4,8 +4,6 @@ Unlike `open_storage`, these functions never create a store, and they check its 
 engine reads them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from contextlib import closing, contextmanager

@@ -5,8 +5,6 @@ is loaded. If two distributions register the same scheme, that is an error: inst
 must not silently move a log to another backend.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ another directory next time. A scheme alone, such as ``"lmdb"``, names a store i
 directory.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The builders of producers and consumers. Each step returns a new builder, and leaves its own unchanged."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import replace

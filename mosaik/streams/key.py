@@ -7,8 +7,6 @@ therefore cannot read the name, or copy an announcement into its own entry.
 A public stream works in the same way, with a key that every node of the network can compute.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV

@@ -1,7 +1,5 @@
 """`Streams`: the producers and consumers of one node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

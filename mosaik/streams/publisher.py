@@ -18,8 +18,6 @@ Each channel encrypts its own copy on the event loop, so one turn sends only `_B
 channels continue in the next turns, and `send` waits for them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import math

@@ -1,7 +1,5 @@
 """The settings of one producer or consumer, which the builders collect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

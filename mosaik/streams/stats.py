@@ -1,7 +1,5 @@
 """What a producer or consumer reports: its statistics, and the gaps in what it received."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

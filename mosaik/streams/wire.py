@@ -7,8 +7,6 @@ A producer numbers its items from 0. A *position* is the number of the next item
 within one *incarnation*: a random id that each new producer chooses.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

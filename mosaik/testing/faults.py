@@ -11,8 +11,6 @@ has a single writer, so neither process can overwrite the other's update. Both f
 atomically.
 """
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Run a state machine in a unit test, without a network or an event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload

@@ -1,7 +1,5 @@
 """Read the log of a stopped node."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

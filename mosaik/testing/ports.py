@@ -1,7 +1,5 @@
 """TCP ports for processes that start later, which tests that run in parallel do not share."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

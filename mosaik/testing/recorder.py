@@ -1,7 +1,5 @@
 """Record client operations and their results, for linearizability and durability checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from copy import deepcopy
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The checks that can fail permanently run first. A token that is rejected as too 
 passed them, and the node validates it again at `retry_at`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -7,8 +7,6 @@ expiry and purpose. Any other ticket is opaque, and only the validators of the n
 evaluate it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Python's `json`, which PyJWT uses, accepts more than the JSON standard allows, a
 of two duplicate names. Either could make two parsers disagree about the same token.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from typing import Any, Final

@@ -5,8 +5,6 @@ whenever one of them changes. The result says when to repeat it at the latest: a
 expiration, or at the `retry_at` of the raised error.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack

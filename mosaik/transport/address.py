@@ -1,7 +1,5 @@
 """Network addresses in the form `host:port`, with IPv6 hosts in brackets."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import IPv4Address, ip_address
 from typing import Final, NamedTuple, Self

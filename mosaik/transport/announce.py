@@ -17,8 +17,6 @@ these guesses as soon as it can, because each address that drops packets costs a
 This module sends no packets and resolves no names.
 """
 
-from __future__ import annotations
-
 import fcntl
 import socket
 import struct

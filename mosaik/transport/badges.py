@@ -14,8 +14,6 @@ A badge only decides who is served first. It grants no access, so it can be shor
   nonce is accepted once, and a stranger that gets itself dialled cannot use them at another node.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import os

@@ -17,8 +17,6 @@ accepting side follows its host's OpenSSL configuration. The dialling side offer
 host allows that, and otherwise, or if the peer refuses, follows its host's configuration too.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The transport interface: a `Transport` creates links, and a `Link` carries frames between two peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from enum import IntEnum
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Conversion of low-level dial failures to a `DialError` that names the cause."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -6,8 +6,6 @@ that is set later first gets the queued frames, in order. The close is reported 
 later iteration of the event loop and after every frame that preceded it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

@@ -5,8 +5,6 @@ connection arrives, the accepted socket is dropped without being closed. With a 
 each socket is either still in the kernel's queue or already passed to its owner.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

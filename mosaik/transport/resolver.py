@@ -8,8 +8,6 @@ takes. In the event loop's default executor, slow lookups would block store oper
 application.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

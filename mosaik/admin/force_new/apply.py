@@ -16,8 +16,6 @@ A store is identified by its replica id and not by its URL, because the plan may
 copies. A store that has changed since the plan was made is left untouched.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

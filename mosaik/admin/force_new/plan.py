@@ -23,8 +23,6 @@ Only the chosen log needs its snapshot. If that is missing, there is no plan: ch
 instead would discard commands, perhaps only because the operator did not name the snapshot store.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Annotated, Final

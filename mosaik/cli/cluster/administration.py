@@ -1,7 +1,5 @@
 """The commands that call `Operator`, other than ``mosaik status``."""
 
-from __future__ import annotations
-
 import click
 
 from mosaik._util.validation import did_you_mean

@@ -1,7 +1,5 @@
 """``mosaik key issue`` and ``mosaik key revoke``: the credentials of clients."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

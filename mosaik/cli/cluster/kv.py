@@ -1,7 +1,5 @@
 """``mosaik kv`` and ``mosaik locks``: the keys and the locks of a `KeyValue` group."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

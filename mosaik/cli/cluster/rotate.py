@@ -1,7 +1,5 @@
 """``mosaik key rotate``: replace the key of a running group."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

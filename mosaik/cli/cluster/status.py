@@ -1,7 +1,5 @@
 """``mosaik status``: the health of a group at a glance."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

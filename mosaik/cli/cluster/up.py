@@ -1,7 +1,5 @@
 """``mosaik cluster up``: a local cluster to experiment with."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

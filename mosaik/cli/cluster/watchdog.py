@@ -4,8 +4,6 @@ It reads the id of the command's session from standard input, and kills the sess
 It runs as a script, and imports only the standard library so that it starts quickly.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

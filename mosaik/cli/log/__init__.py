@@ -1,7 +1,5 @@
 """``mosaik log``: commands that work on the store of a stopped node."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

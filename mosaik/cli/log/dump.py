@@ -1,7 +1,5 @@
 """``mosaik log dump``: print log entries, without the state machine that wrote them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """``mosaik log inspect`` and ``verify``: summarize and check the logs in a store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """``mosaik log rebind``: keep a log across a deliberate change of the group's parameters."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``mosaik log reset``: discard logs, so that the node rejoins as a new replica."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

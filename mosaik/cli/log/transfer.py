@@ -1,7 +1,5 @@
 """``mosaik log copy``, ``backup`` and ``restore``: move logs between stores and files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """``mosaik node``: run a node."""
 
-from __future__ import annotations
-
 import gc
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """``mosaik storage``: list and test storage backends."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

@@ -1,7 +1,5 @@
 """``mosaik storage list``: list the installed backends."""
 
-from __future__ import annotations
-
 import click
 
 from mosaik.cli.options import json_option

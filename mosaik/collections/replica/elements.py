@@ -1,7 +1,5 @@
 """Convert the keys, values and priorities of a collection to and from the bytes that replicas hold."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from datetime import datetime

@@ -13,8 +13,6 @@ callbacks. Code that does not await sees one state in all of its reads.
 A snapshot is a header chunk followed by the rows of the contents, in their order of iteration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from abc import ABC, abstractmethod

@@ -4,8 +4,6 @@ The rules for a suspect tail bring a lost entry back if a member has it. The rep
 has, or if a leader would replace it, as one elected by voters that restarted on rolled-back stores may.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.inputs import RecoveredState
 from mosaik.consensus.messages import Status
 from mosaik.consensus.state.core import Core

@@ -14,8 +14,6 @@ replica helped to commit (`is_log_acceptable`). This state ends in one of three 
 * The replica is the only member, so no other replica depends on the entries (`on_start`).
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.inputs import RecoveredState
 from mosaik.consensus.messages import RequestVote

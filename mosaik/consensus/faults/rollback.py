@@ -18,8 +18,6 @@ This detection is best effort. It cannot prevent a rollback from losing committe
 ``docs/explanation/membership.md`` for its limits.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.messages import RolledBack, Status
 from mosaik.consensus.state.core import Core

@@ -11,8 +11,6 @@ durable and whose store has not failed. Every acknowledgement says whether the s
 is, nothing can ever be committed, and the replica stops.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.messages import Status
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.quorum import durable_voters

@@ -17,8 +17,6 @@ waits one bootstrap timeout for replies and new bonds. It does not declare the l
 longer log of this cluster.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.faults import LossCheck

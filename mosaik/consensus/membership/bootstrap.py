@@ -27,8 +27,6 @@ Three rules keep a replica from bootstrapping beside a cluster that it should jo
 one. And it obeys the driver's `BootstrapGate`, which covers peers that it has no bond with.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.consensus.effects import BootstrapProgress, EventKind

@@ -13,8 +13,6 @@ group has one kind, chosen at bootstrap and stored in every configuration entry:
   the group durable.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Configuration, Member

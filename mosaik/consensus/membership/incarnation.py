@@ -7,8 +7,6 @@ This is safe only if nothing that the replica has promised is still needed. That
 * It chose a cluster to join and never acknowledged anything.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Replica
 

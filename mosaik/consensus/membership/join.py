@@ -5,8 +5,6 @@ once per heartbeat, to add it as a learner. It may give up until the first Appen
 it has acknowledged nothing, so its next incarnation is free to choose another cluster.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from mosaik.consensus.effects import EventKind

@@ -15,8 +15,6 @@ restarting or disconnected at the time. They are not persisted: if all replicas 
 ``dead_voter_timeout`` applies. `reconfigure` decides what to do about them.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from math import inf

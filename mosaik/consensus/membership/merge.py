@@ -13,8 +13,6 @@ If both clusters have committed commands, a merge would lose some. Both continue
 Only leaders decide, and only on information from a leader that a quorum has just confirmed.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.effects import EventKind
 from mosaik.consensus.inputs import Fetched
 from mosaik.consensus.membership import incarnation

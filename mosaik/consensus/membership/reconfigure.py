@@ -31,8 +31,6 @@ So the leader repeats the timeouts in every AppendEntries to such a member, and 
 member's log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

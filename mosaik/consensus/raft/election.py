@@ -15,8 +15,6 @@ link changes nothing.
 This module stops at counting votes. `step` checks `has_won` and makes the winner the leader.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -11,8 +11,6 @@ An acknowledgement carries ``min(match_index, log.stable)``, so it never covers 
 follower sends one for each round, and one whenever more entries become durable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Any

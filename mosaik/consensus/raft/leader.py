@@ -27,8 +27,6 @@ confirmed within ``confirm_delay``, a round to all members follows. While rounds
 go to all members at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from math import inf
 from typing import Final

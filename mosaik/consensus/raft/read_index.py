@@ -9,8 +9,6 @@ the read. Reads that arrive together share a round. A follower asks the leader f
 read from its own state machine.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.consensus.effects import ReadReady, Refused

@@ -12,8 +12,6 @@ machine version.
 The target is fixed once per leader. Under steady writes, a moving target might never be reached.
 """
 
-from __future__ import annotations
-
 from mosaik.consensus.state.core import Core
 
 

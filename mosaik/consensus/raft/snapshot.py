@@ -15,8 +15,6 @@ follow. Any other log is replaced: it ends before that entry or conflicts with i
 committed. The snapshot counts as stored only once that write is durable, like appended entries.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.consensus.effects import EventKind

@@ -7,8 +7,6 @@ A leader that an application or operator has chosen is *pinned* until its term e
 bond with one of them forms or ends. The core only keeps that record, for `mosaik.groups.spreading`.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

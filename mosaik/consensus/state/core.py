@@ -23,8 +23,6 @@ compaction of durable entries is written ahead of it, under the same sequence nu
 A reset of the log replaces it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """The volatile state of recovery from storage faults."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from mosaik.primitives.hard_state import LogId

@@ -29,8 +29,6 @@ scan. Sizes are those of `Run.size`, which do not depend on where runs are split
 caller's range, or a truncation, begins or ends inside it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import accumulate

@@ -18,8 +18,6 @@ It begins with the latest time that both it and a majority of the voters have re
 entry's time if that is later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from math import inf
 from typing import Final

@@ -4,8 +4,6 @@
 survive a reset, because they still need a result.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import inf
 

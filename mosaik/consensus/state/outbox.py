@@ -10,8 +10,6 @@ meantime. An acknowledgement from an earlier term would otherwise cover entries 
 has replaced.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

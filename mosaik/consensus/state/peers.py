@@ -6,8 +6,6 @@ until it finds where the two logs match. In the *replicate* state the leader pip
 offered a snapshot.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from math import inf

@@ -1,7 +1,5 @@
 """Majority quorums, for elections and for the commit index."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Requests that wait for Raft to make progress: commands, reads, a leadership transfer, catching up."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple

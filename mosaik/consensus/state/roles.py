@@ -4,8 +4,6 @@ Times are monotonic seconds. A part outlives its role: `Core` resets the fields 
 invalidates.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import StrEnum
 from math import inf

@@ -1,7 +1,5 @@
 """Routing of incoming links and streams to the group that their first frame names."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -12,8 +12,6 @@ The reason for a refusal is logged and counted on this node. The peer learns onl
 refused, because the reason would help an attacker.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterable

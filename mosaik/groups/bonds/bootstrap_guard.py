@@ -27,8 +27,6 @@ The guard never stops a node that has a log. For such a node it logs each mismat
 setting that differs from the one recorded in the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

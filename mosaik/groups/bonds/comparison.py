@@ -17,8 +17,6 @@ tickets that this side requires. An initiator without the acceptor's tickets sti
 mismatch, but not its details. The proofs cover both ids, so none of them is valid for a bond.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

@@ -24,8 +24,6 @@ An attacker also controls how much work it takes to scan the catalog and verify 
 therefore uses at most a tenth of the event loop's time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

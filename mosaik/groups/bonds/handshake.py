@@ -15,8 +15,6 @@ During a rotation, each side sends one proof for each of its two keys, and one v
 its keys change, a member sends new proofs on its bonds, so that they need not be formed again.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable
 from typing import Final, TypeVar

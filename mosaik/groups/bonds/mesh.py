@@ -35,8 +35,6 @@ The search also picks peers that list another group of the same family. They are
 comparison instead of a bond (see `comparison`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

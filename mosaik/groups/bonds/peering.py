@@ -18,8 +18,6 @@ whose family the peer has started or stopped listing, and those that require tic
 new address concerns every group that the peer lists.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, KeysView
 from typing import Final, Protocol

@@ -35,8 +35,6 @@ without bonds to a quorum takes no turn, because it could not use it. On a node 
 replica ever waits. Only timers are delayed, so safety is not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

@@ -18,8 +18,6 @@ A difference alone does not say which node is wrong, and it never stops a node w
 * Any other node logs the difference and keeps dialling.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

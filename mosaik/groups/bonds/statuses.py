@@ -5,8 +5,6 @@ A node therefore asks its peers when an operator wants a report. Nothing is sent
 has at most one unanswered request, which all callers share. The replies never influence consensus.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

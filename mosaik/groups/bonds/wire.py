@@ -1,7 +1,5 @@
 """The messages of the bond protocol. Tags and field order are part of the wire format."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -10,8 +10,6 @@ A member checks for a revocation before it runs a client's query or sends it eve
 cut off or replays its log therefore shows a client only states from before its revocation.
 """
 
-from __future__ import annotations
-
 import hmac
 import logging
 import time

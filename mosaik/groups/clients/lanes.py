@@ -11,8 +11,6 @@ their replies therefore confirm each other at no cost. Only when a quarter of th
 does a piece ask for a confirmation, which also measures the link and shows that the peer is alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import deque

@@ -7,8 +7,6 @@ why a change cannot succeed. Safety does not depend on them: the leader removes 
 majority of the others has stored a new entry; see `mosaik.consensus.membership.reconfigure`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncGenerator
 from typing import Annotated, ClassVar

@@ -16,8 +16,6 @@ unacknowledged, which bounds the memory of both sides.
 Results are MessagePack maps with named fields, so that reports can gain fields between releases.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import aclosing

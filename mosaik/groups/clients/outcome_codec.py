@@ -1,7 +1,5 @@
 """The encoding of the results and errors that a member sends to a client."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -17,8 +17,6 @@ The version is part of the protocol's name. Within a version, a message may gain
 defaults, which older code ignores.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated, Final
 

@@ -4,8 +4,6 @@ The runtime records here once per batch, never per command, so recording is alwa
 on the event loop. Other threads see only the immutable copies that `Activity.report` returns.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from bisect import bisect_left, bisect_right

@@ -8,8 +8,6 @@ If the node has a snapshot, the backup holds the newest one and the entries afte
 while they are read. A pin holds back only a bounded amount of log, so a very slow backup fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, nullcontext

@@ -26,8 +26,6 @@ Pending requests and the applied state survive that, because the outcome of a co
 the log and not from the core.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """The port through which the parts of the runtime see the consensus core and send it inputs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -16,8 +16,6 @@ The old key is retired before its members are removed, or they would join again 
 the new key must be a majority. They then hold every committed entry, and can commit the removals alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -3,8 +3,6 @@
 `Group` reads its properties from `GroupState`, and `When` waits on it.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """When a driver runs: in the next iteration of the event loop, or at a deadline."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -1,7 +1,5 @@
 """Building a `GroupReport` from a running group and from what its peers have said."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A cause hides its consequences. A node whose store is closed knows no leader, fo
 the store is reported. No message quotes an error, because its text may contain application data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

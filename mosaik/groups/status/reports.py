@@ -1,7 +1,5 @@
 """The reports that `Group.inspect` returns."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

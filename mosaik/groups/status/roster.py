@@ -1,7 +1,5 @@
 """The groups of one node that its status shows, and the node's totals."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from functools import partial

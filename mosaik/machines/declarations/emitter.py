@@ -4,8 +4,6 @@ Their chunks precede those of the declared state, and start with a byte that no 
 A machine that has emitted nothing writes none.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Iterable, Iterator

@@ -14,8 +14,6 @@ In a snapshot, the timers come first and start with a byte that no attribute's n
 timers writes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from math import ceil

@@ -18,8 +18,6 @@ the snapshot, which a rollback needs. An unknown attribute in a snapshot is an e
 default or type, which the log's version records reveal; see `Internals.state_defaults`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque

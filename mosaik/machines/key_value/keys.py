@@ -9,8 +9,6 @@ A range is a key and an ``end``, as in etcd. The end is excluded. An empty end s
 `NO_END` selects all keys from it on.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

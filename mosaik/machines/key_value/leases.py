@@ -34,8 +34,6 @@ A lock is a queue of leases, and the first one holds it. Each grant is an event 
 the fencing token. The event's key names the lease, so a handoff wakes only the next waiter.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from heapq import nsmallest
 from itertools import dropwhile

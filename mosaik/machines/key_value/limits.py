@@ -1,7 +1,5 @@
 """The limits of `KeyValue`. A request checks them when it is created, and again when it is decoded."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

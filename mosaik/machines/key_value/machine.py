@@ -1,7 +1,5 @@
 """`KeyValue`, a key-value store with revisions, transactions, leases and locks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final, assert_never
 

@@ -4,8 +4,6 @@
 list is refused to a caller with prefixes. `require_owner` runs on every replica, as part of a command.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.errors import PermissionDenied

@@ -5,8 +5,6 @@ at a revision is the current items and the replaced ones that were put no later.
 the history's limits also bound the past. In return, each step scans all events since that revision.
 """
 
-from __future__ import annotations
-
 from heapq import nsmallest
 from itertools import islice
 

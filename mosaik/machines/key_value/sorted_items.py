@@ -7,8 +7,6 @@ a `sortedcontainers` list stalls the event loop for over 50 ms when it is copied
 The dicts and all bounds use each key's `sort_key`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import chain

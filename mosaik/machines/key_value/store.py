@@ -1,7 +1,5 @@
 """The keys of a `KeyValue` machine: their changes, their leases and their size."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from heapq import nsmallest
 from itertools import chain

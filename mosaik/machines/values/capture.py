@@ -16,8 +16,6 @@ Two kinds of container are saved without their contents, which makes a large sta
 * The items of a *flat* container are declared immutable. The writer refuses one that is not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ declared class is found by its name. If no class has that name any more, it is f
 # This module inspects arbitrary classes, whose members no type checker knows.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
 
-from __future__ import annotations
-
 import sys
 from collections import abc
 from collections.abc import Iterable, Mapping

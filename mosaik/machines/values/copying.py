@@ -5,8 +5,6 @@ process has already loaded. A name from a peer or a snapshot therefore imports n
 kind of class. `mosaik.machines.values.result_codec` encodes rejections with these functions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, MappingView, Sequence
 from contextlib import suppress
 from copy import deepcopy

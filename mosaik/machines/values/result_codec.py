@@ -18,8 +18,6 @@ Any other result is *unavailable* to a retry. The command is still deduplicated,
 raises an error instead of returning the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ The order of a built-in set depends on the process's hash seed and on the set's 
 that loops over one, or pops from it, would make the replicas diverge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ member of a `Literal` is a plain value, which only the declared type shows to be
 event names no classes at all. `decode_event` leaves it to msgspec, and takes apart only what that refuses.
 """
 
-from __future__ import annotations
-
 from collections import abc
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The order of a set depends on the hash seed, and that of a dict on insertion. Th
 items of both by their encoded bytes, which works even for items that are not comparable.
 """
 
-from __future__ import annotations
-
 import copy
 import struct
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A worker thread holds the interpreter lock for the whole of one call into C. So 
 bounded number of records, and does not stall the event loop.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ unless a struct forbids them. A node that dropped a field of a command would app
 nodes that know the field.
 """
 
-from __future__ import annotations
-
 import reprlib
 import sys
 from collections.abc import Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ What only a value can reveal is checked by `mosaik.primitives.encoding.round_tri
 Each check raises a `CodecError` that names the path to the offending field and the remedy.
 """
 
-from __future__ import annotations
-
 from collections import abc
 from types import NoneType
 from typing import Annotated, Any, Final, get_args, get_origin

@@ -4,8 +4,6 @@ The depth at which a decoder fails depends on the interpreter and on the caller'
 fixed limit, a command could decode on the node that submits it and fail on a node that applies it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The maximum depth of nested containers. It is far below any interpreter's recursion limit.

@@ -4,8 +4,6 @@ They enter group ids and are stored in logs, so they must never change for an un
 which bytes are accepted, and not which Python class holds a value: a list and a tuple are both an array.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 from typing import Any, Final

@@ -4,8 +4,6 @@ typed dicts. `Since` marks a field that a later machine version added.
 Pydantic is optional. Its classes are recognized by their attributes, without an import.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import typing

@@ -7,8 +7,6 @@ matters. It does not if msgspec converted a value to the declared type (a list p
 or if equal content compares unequal (NaN, classes without `__eq__`).
 """
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime

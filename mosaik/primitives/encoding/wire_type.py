@@ -14,8 +14,6 @@ would give each replica another value. The names of the fields that the caller d
 because ``model_dump(exclude_unset=True)`` depends on them.
 """
 
-from __future__ import annotations
-
 import typing
 from datetime import date, datetime
 from enum import Enum

@@ -4,8 +4,6 @@ A prune has to write before it frees anything. An engine therefore refuses to ap
 is still left, and lets commits without segments use that reserve.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ Nothing survives the process. Every open creates a store with a new store id, so
 group as a new, volatile replica.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
 from typing import Final

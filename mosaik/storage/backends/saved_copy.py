@@ -18,8 +18,6 @@ A saved copy ends in one of three ways:
 A copy appears under its name atomically and complete. Every step syncs the directory before it returns.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from abc import ABC, abstractmethod

@@ -5,8 +5,6 @@ lineage and the state machine, not after the group id, which changes with the gr
 are replaced atomically. `mosaik.storage.data_dir.store_check` compares stores with them. Every method blocks.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

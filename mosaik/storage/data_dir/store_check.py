@@ -24,8 +24,6 @@ so it misses a copy taken since then; peers detect such a rollback (`mosaik.cons
 Every method blocks. Without a data directory nothing is recorded, and only a dangling link is refused.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress

@@ -1,7 +1,5 @@
 """`SnapshotStore`: the protocol of a place that holds snapshots."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator, AsyncIterable
 from typing import Final, Protocol, runtime_checkable

@@ -5,8 +5,6 @@ is bound to ``NAME``. Callers see only plaintext, so nodes with different keys e
 Objects that are not encrypted, or have a key that is not given, are never read or deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import aclosing, suppress
 from functools import partial

@@ -19,8 +19,6 @@ reordered record is detected before it is decompressed, and a reader never hands
 The last record detects truncation and a fault in the compressor.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from typing import Final

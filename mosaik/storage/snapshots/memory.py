@@ -1,7 +1,5 @@
 """A snapshot store in memory."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterable
 from pathlib import Path
 

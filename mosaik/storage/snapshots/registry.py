@@ -1,7 +1,5 @@
 """Choose a snapshot store by its URL."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from importlib.metadata import MetadataPathFinder, entry_points
 from pathlib import Path

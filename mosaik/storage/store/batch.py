@@ -31,8 +31,6 @@ more. Appends then overwrite only the entries with the same indices. The rest ar
 them turns out to belong to a different branch of the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final

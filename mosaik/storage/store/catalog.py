@@ -3,8 +3,6 @@
 The catalog combines the records in the engine with the marks in the watermark. It never writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial

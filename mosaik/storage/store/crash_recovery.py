@@ -15,8 +15,6 @@ looks the same as later corruption. A corrupt tail there is *suspect*: it is kep
 but not returned by reads. Corruption earlier in the log is detected when those entries are read.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from functools import partial

@@ -7,8 +7,6 @@ A new store is stamped with a random id and the id of its node, and a new log wi
 state. The watermark carries the store's id too.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import ExitStack

@@ -10,8 +10,6 @@ entry, and the later entries of the segment move to a segment of their own. Noth
 snapshot then remains that could hide them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import pairwise

@@ -37,8 +37,6 @@ As soon as the node writes such a log's record, the record names the store that 
 any other.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

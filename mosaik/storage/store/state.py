@@ -1,7 +1,5 @@
 """The state of a log that is kept in memory. Opening a log rebuilds it without a scan."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Any, Final
 

@@ -20,8 +20,6 @@ thread is the only caller.
 only offline tools use.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -4,8 +4,6 @@
 continues past each one, because an operator who must choose a remedy needs to see all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 

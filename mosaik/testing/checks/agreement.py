@@ -1,7 +1,5 @@
 """Check that the replicas' state machines have the same state at the same log index."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -15,8 +15,6 @@ isomorphism, so such a set is treated as opaque. Its owner's `__getstate__` can 
 names instead.
 """
 
-from __future__ import annotations
-
 import copyreg
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet

@@ -1,7 +1,5 @@
 """Check that every acknowledged command is in every replica's log at the reported index."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The record of what clients requested and observed."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from typing import Any, Final, NamedTuple
 

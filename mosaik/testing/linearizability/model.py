@@ -1,7 +1,5 @@
 """Sequential specifications: the `Model` protocol, and the model of `Map`."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any, Final, Protocol, TypeVar
 

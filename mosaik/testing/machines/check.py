@@ -1,7 +1,5 @@
 """The entry point, which can be imported without the optional dependencies of the search."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar

@@ -4,8 +4,6 @@ Hypothesis' `from_type` draws the types that are not listed here. It cannot do t
 datetime with a time zone, and cannot put an earlier value into a field of a record.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet

@@ -1,7 +1,5 @@
 """One node process of a test cluster, and its disk."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

@@ -1,7 +1,5 @@
 """A child process that reports events as JSON lines, so that tests can wait instead of sleeping."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -9,8 +9,6 @@ power failures and corrupt files, always on temporary stores. Those that trace s
 Linux and strace.
 """
 
-from __future__ import annotations
-
 from mosaik.testing.storage.backend import PEER, BackendUnderTest
 from mosaik.testing.storage.builders import make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.conformance import StorageConformance

@@ -1,7 +1,5 @@
 """The description of the backend that the conformance kit tests."""
 
-from __future__ import annotations
-
 import re
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """Deterministic test data: log identities, entries and hard states."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import shake_128
 from typing import Any

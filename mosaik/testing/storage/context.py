@@ -1,7 +1,5 @@
 """The resources of one run of a rule: temporary directories, stores and worker processes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

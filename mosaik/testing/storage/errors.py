@@ -1,7 +1,5 @@
 """Exceptions with which a conformance rule reports that it did not pass."""
 
-from __future__ import annotations
-
 
 class RuleViolation(AssertionError):
     """The backend violates a rule. The message says what was expected and what was observed."""

@@ -1,7 +1,5 @@
 """Run the conformance rules against a backend and summarize the results in a report card."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Sequence
 from enum import StrEnum

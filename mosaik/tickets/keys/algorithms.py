@@ -1,7 +1,5 @@
 """The key classes of HMAC and ECDSA (RFC 7518 §3.2, §3.4) and of Ed25519 (RFC 8037), and their detection."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

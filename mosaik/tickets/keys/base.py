@@ -6,8 +6,6 @@ created from raw bytes, hexadecimal digits or, except for HMAC, PEM.
 The input may be a secret, so errors never quote it and are not chained to errors that do.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Repair of a corrupt entry from the other members, before the replica starts on its log."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The leader's part in the timers of a `Machine`. See `mosaik.machines.declarations.schedule`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

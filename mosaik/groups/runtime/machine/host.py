@@ -1,7 +1,5 @@
 """`MachineHost`, the owner of the application's state machine and of all that depends on its state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from math import inf

@@ -7,8 +7,6 @@ The table holds hashes, so `MAX_KEYS` and the limits on results bound its bytes.
 not depend on the size of results, which may differ between versions of the machine's code.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -17,8 +17,6 @@ A thousand requests may wake at once, or arrive at once after a failover, and ea
 of events. `_ScanBudget` spreads that work over turns of the event loop, so heartbeats stay on time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

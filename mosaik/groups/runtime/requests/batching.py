@@ -13,8 +13,6 @@ the front of the queue, but follows what is in flight through the log. A `Window
 fail with `Offline` when they have been held for the timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final

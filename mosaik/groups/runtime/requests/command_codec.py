@@ -1,7 +1,5 @@
 """Encoding of a state machine's commands, and their validation before they enter the log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

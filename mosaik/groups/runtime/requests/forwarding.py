@@ -1,7 +1,5 @@
 """The leader's queue of commands that other members have forwarded to it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple

@@ -36,8 +36,6 @@ Batches arrive one after another, so the timeout of a batch starts at the reply 
 It is extended while a large message is in transit, because replies queue behind that message.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf

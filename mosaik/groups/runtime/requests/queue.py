@@ -6,8 +6,6 @@ Once every sent batch has a reply, returned batches go back to the front of the 
 again. Only a batch that is in no log is returned, so no command is applied twice.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from operator import attrgetter

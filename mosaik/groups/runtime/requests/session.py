@@ -16,8 +16,6 @@ session has ended, it then fails with `OutcomeUnknown`. Any other fails with `Of
 session.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

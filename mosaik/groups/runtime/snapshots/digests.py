@@ -16,8 +16,6 @@ than the leader's. A member whose own snapshot is due waits briefly for a point.
 All of this is best effort. A member that is busy or disconnected at a point is compared at a later one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

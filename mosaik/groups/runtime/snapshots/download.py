@@ -13,8 +13,6 @@ grows while requests are answered about as fast as the fastest so far. It shrink
 longer, which means that chunks are queueing (as in TCP Vegas).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

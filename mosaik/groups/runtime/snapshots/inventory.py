@@ -14,8 +14,6 @@ be restored and continued from the log. A member that is catching up holds pruni
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator

@@ -23,8 +23,6 @@ Jobs belong to one open log. When the log is closed, they are cancelled and awai
 was cancelled leaves the applier suspended, so the next open log starts with another restore.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine

@@ -1,7 +1,5 @@
 """`SnapshotPolicy`: when a node takes snapshots, how many it keeps, and where."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final, Self
 

@@ -22,8 +22,6 @@ There are three outcomes:
 All this happens before the core is attached, so the log and the snapshots do not change meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The choice of the snapshot store for a log. The snapshots must last as long as the log."""
 
-from __future__ import annotations
-
 import logging
 import weakref
 from contextlib import suppress

@@ -15,8 +15,6 @@ A failed download is not retried here. The leader repeats its offer, and the sea
 Both are ignored for a time that doubles with each failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

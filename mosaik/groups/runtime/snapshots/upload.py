@@ -12,8 +12,6 @@ The bytes are sent unchecked, because the receiver verifies them. If it reports 
 verifies its own file. A corrupt or missing file is reported to the owner, which replaces it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

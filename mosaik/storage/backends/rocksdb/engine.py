@@ -28,8 +28,6 @@ which may be never, because a log's new keys do not overlap its old ones. So the
 compaction itself. It runs on a thread, so that the next append does not wait for it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import os

@@ -15,8 +15,6 @@ record proves that the bad record had been durable.
 Format: https://github.com/facebook/rocksdb/wiki/Write-Ahead-Log-File-Format
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ database. A test checks that both paths give the same schema. The scripts are in
 the source tree and in ``mosaik/migrations`` in the wheel.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

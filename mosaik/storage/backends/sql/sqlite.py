@@ -26,8 +26,6 @@ The connection holds SQLite's exclusive lock. This keeps other writers out, and 
 shared-memory index, whose state could differ from the disk's.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Generator, Sequence

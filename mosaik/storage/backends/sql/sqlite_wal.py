@@ -24,8 +24,6 @@ from the stored checksum of the previous frame, so a transaction can be verified
 Format: https://www.sqlite.org/fileformat2.html#walformat
 """
 
-from __future__ import annotations
-
 import filecmp
 import os
 import struct

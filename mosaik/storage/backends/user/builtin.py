@@ -9,8 +9,6 @@ reserved log keys. That differs from the layout that the URL produces, so each w
 refuses a store that the other one wrote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from importlib import import_module

@@ -5,8 +5,6 @@ them, bind a connection to the thread that created it, so an application's store
 its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue

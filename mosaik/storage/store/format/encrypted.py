@@ -16,8 +16,6 @@ data may need. So a wrong key is refused before any log is read. To change the k
 that list, everything is rewritten, and the old id is removed. The next open completes an interrupted change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final

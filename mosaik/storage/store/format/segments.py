@@ -14,8 +14,6 @@ fifth of verifying each record on the way. Every entry that is returned is verif
 meets an impossible header, the whole segment is verified so that the error names the right entry.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from bisect import bisect_left

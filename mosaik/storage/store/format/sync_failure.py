@@ -23,8 +23,6 @@ A sync that fails just as the process is killed goes unrecorded. A remote store 
 directory has no watermark, and its record ends with the process.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

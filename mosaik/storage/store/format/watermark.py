@@ -20,8 +20,6 @@ only detects less. A mark that is too high would cause a false alarm, so it is l
 *before* a transaction that removes entries below it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

@@ -1,7 +1,5 @@
 """Corrupt the files of a store, and classify how the store reacts."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Open a store on many different file trees, in worker processes that may crash."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Trace a worker's system calls with strace, and inject errors and signals into them."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

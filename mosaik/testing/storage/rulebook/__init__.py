@@ -1,7 +1,5 @@
 """The conformance rules, one module per family. Importing this package registers them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from importlib import import_module
 from pkgutil import iter_modules

@@ -1,7 +1,5 @@
 """Assertions on the contents and behaviour of a log, shared by the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

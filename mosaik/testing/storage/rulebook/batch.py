@@ -1,7 +1,5 @@
 """BATCH rules: the parts of a batch, and commits to several logs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch

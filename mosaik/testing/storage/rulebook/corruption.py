@@ -5,8 +5,6 @@ if the store raises a `StorageError`, and *harmless* if the contents are unchang
 count as detection: verifying the store must then report the corruption.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import islice
 from pathlib import Path

@@ -5,8 +5,6 @@ To inject errors into that work, a large commit can precede the commit under tes
 two hits the error, the store must report it by the end of the second.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """ERR rules: a store neither hides an operating system error nor loses data because of it."""
 
-from __future__ import annotations
-
 import resource
 from itertools import count
 from typing import Final

@@ -1,7 +1,5 @@
 """GROUP rules: the logs of different groups in one store are independent."""
 
-from __future__ import annotations
-
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage import LogIdentity, Store
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity

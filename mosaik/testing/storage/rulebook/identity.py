@@ -1,7 +1,5 @@
 """IDENT rules: a store has one opener, and an older copy of its files is detected."""
 
-from __future__ import annotations
-
 import shutil
 
 from mosaik.errors import CorruptEntry, StorageError

@@ -1,7 +1,5 @@
 """LOG rules: appending, reading, truncating and pruning entries."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE, Entry

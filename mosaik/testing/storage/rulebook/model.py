@@ -4,8 +4,6 @@ A worker process commits the steps of a random workload, and the logs are compar
 state after each. A mismatch is reported with the steps that led to it.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """READ rules: closing and describing a store."""
 
-from __future__ import annotations
-
 from mosaik.storage import StorageURL
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext

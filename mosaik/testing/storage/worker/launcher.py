@@ -6,8 +6,6 @@ are traced and killed together, so the rules treat the pair like an embedded eng
 replaced by a crash state or corrupted, and the next open recovers from them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import shlex
 import signal

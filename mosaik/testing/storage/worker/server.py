@@ -8,8 +8,6 @@ killed right afterwards. A worker writes to no pipe or file of its own, so every
 belongs to the store.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import logging

@@ -1,7 +1,5 @@
 """A replica's side: how far it may apply, and what it does when its machine raises."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from itertools import chain

@@ -1,7 +1,5 @@
 """The rule that decides whether a command may be voided. See the package for the theory."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 

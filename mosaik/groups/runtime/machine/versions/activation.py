@@ -23,8 +23,6 @@ then judged again. A refusal is thus linearizable. It does not affect the comman
 A query is judged when it runs, which for a strong query is after its own barrier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The versions that this node's code implements, and their comparison with the log's records."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 
