@@ -569,6 +569,8 @@ async def _readable(sock: socket.socket) -> None:
 
 
 def _remote(connection: Connection) -> PeerId:
+    if connection.lost.done():
+        raise ConnectionResetError("the peer closed the connection after the TLS handshake")
     return read_peer_id(connection.transport.get_extra_info("ssl_object"))
 
 

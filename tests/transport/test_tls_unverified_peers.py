@@ -411,3 +411,14 @@ async def test_closed_link_frees_its_tls_state_while_its_owner_still_holds_it(no
         await until(lambda: state() is None, 5)
     finally:
         gc.enable()
+
+
+async def test_peer_of_a_lost_connection_raises_an_error_that_a_dial_reports(node: Node) -> None:
+    client = await node.raw(client_context())
+    client.writer.write(hello())
+    await until(lambda: node.links)
+    [accepted] = node.transport._connections
+    client.writer.transport.abort()
+    await accepted.lost
+    with pytest.raises(ConnectionResetError):
+        tls._remote(accepted)
