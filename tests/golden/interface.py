@@ -1,4 +1,4 @@
-"""Lists the public names with their signatures, and the commands with their options.
+"""Lists the public names with their signatures, the commands with their options, and the settings.
 
 Signatures are read from the source, so that the list is the same on every version of Python.
 """
@@ -13,14 +13,16 @@ from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import click
+import msgspec
 
 from mosaik.cli.app import cli
+from mosaik.config import Config
 from tests.docs.pages import DOCS
 
-__all__ = ["list_commands", "list_names"]
+__all__ = ["list_commands", "list_names", "list_settings"]
 
 
 def list_names() -> Iterator[str]:
@@ -116,3 +118,14 @@ def list_commands(command: click.Command = cli, path: str = "mosaik") -> Iterato
             child = command.get_command(context, name)
             if child is not None and not child.hidden:
                 yield from list_commands(child, f"{path} {name}")
+
+
+def list_settings(of: Any = Config, path: str = "") -> Iterator[str]:
+    """Yield each key of the configuration file."""
+    if isinstance(of, type) and issubclass(of, msgspec.Struct):
+        for field in msgspec.structs.fields(of):
+            yield path + field.encode_name
+            yield from list_settings(field.type, f"{path}{field.encode_name}.")
+    else:
+        for argument in get_args(of):
+            yield from list_settings(argument, path)

@@ -22,7 +22,7 @@ import time_machine
 from mosaik.cli import main as mosaik
 from tests.golden import RECORDED
 from tests.golden.frames import list_frames
-from tests.golden.interface import list_commands, list_names
+from tests.golden.interface import list_commands, list_names, list_settings
 from tests.golden.messages import list_samples
 from tests.golden.nodes import VARIANTS, record_node, write_keys
 from tests.storage.golden import make as stores
@@ -32,6 +32,7 @@ __all__ = ["LISTINGS", "encryption_options"]
 LISTINGS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
     "names.txt": list_names,
     "commands.txt": list_commands,
+    "settings.txt": list_settings,
     "messages.txt": list_samples,
     "frames.txt": list_frames,
 }
