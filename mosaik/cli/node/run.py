@@ -41,6 +41,8 @@ _PR_SET_PDEATHSIG: Final = 1
 #: sync. Python's default of 5 ms equals fifty syncs of a fast disk. This value cut a loaded group's
 #: latency by a third.
 _SWITCH_INTERVAL: Final = 0.0005
+#: Seconds between calls of `malloc_trim`.
+_TRIM_INTERVAL: Final = 30.0
 
 
 _TEXT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
@@ -141,7 +143,15 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on uvloop if it is installed, otherwise on asyncio's event loop."""
     sys.setswitchinterval(_SWITCH_INTERVAL)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        _trimming = runner.get_loop().create_task(_trim_heap())  # The runner cancels it.
         return runner.run(main)
+
+
+async def _trim_heap() -> None:
+    """Return the heap's free pages to the system. glibc keeps those that lie below a used one."""
+    while trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        await asyncio.sleep(_TRIM_INTERVAL)
+        await asyncio.to_thread(trim, 0)
 
 
 async def _serve(
