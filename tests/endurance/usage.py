@@ -14,7 +14,7 @@ _MIB: Final = 1024 * 1024
 
 
 class Usage(NamedTuple):
-    """One sample. Memory is the resident set, and both it and the disk are in MiB."""
+    """One sample. Memory is the resident set without mapped files. It and the disk are in MiB."""
 
     memory: float
     descriptors: float
@@ -60,8 +60,10 @@ def measure(pid: int, data_dir: Path) -> Usage:
     for path in data_dir.rglob("*"):
         with suppress(FileNotFoundError):  # An old snapshot may just have been deleted.
             disk += path.stat().st_blocks * 512
-    resident = int((process / "statm").read_text().split()[1]) * mmap.PAGESIZE
-    return Usage(resident / _MIB, len(list((process / "fd").iterdir())), disk / _MIB)
+    # The kernel may drop the pages of files at any time, which would hide a leak.
+    resident, of_files = map(int, (process / "statm").read_text().split()[1:3])
+    memory = (resident - of_files) * mmap.PAGESIZE
+    return Usage(memory / _MIB, len(list((process / "fd").iterdir())), disk / _MIB)
 
 
 def trends(samples: Mapping[str, Sequence[Usage]]) -> list[Trend]:
