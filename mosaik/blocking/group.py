@@ -1,5 +1,7 @@
 """The blocking forms of `mosaik.Group` and its conditions."""
 
+from __future__ import annotations
+
 from typing import Any, Generic, TypeVar, overload
 
 from mosaik.blocking.handle import Attribute, Executing, Handle, call, read, waits

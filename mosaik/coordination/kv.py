@@ -1,5 +1,7 @@
 """`KV`, the handle of a `KeyValue` store."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import AsyncGenerator, Iterable
 from typing import Final

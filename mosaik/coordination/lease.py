@@ -12,6 +12,8 @@ loss before any of its timers has run. A loss is final, even if a late renewal s
 A renewal overtakes the holder's other calls, and needs no session: a late copy only prolongs the lease.
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

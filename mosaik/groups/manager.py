@@ -1,5 +1,7 @@
 """`Groups`, the registry of the groups that run on one node."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
