@@ -111,7 +111,7 @@ def test_quick_check_runs_some_rules_and_verifies_nothing(
     monkeypatch.setattr(report_card, "run_rule", run_rule)
     assert main(["storage", "check", "sqlite", "--quick"]) == 7
     out = capsys.readouterr().out
-    assert "power-safe            not verified  1 passed, " in out
+    assert "power-safe            not verified  3 passed, " in out
     assert "  verified" not in out
     assert "Run all rules to verify them." in out
 
