@@ -113,6 +113,7 @@ class Process:
         )
 
     async def _read(self, child: asyncio.subprocess.Process) -> None:
+        assert child.stdin is not None
         assert child.stdout is not None
         while line := await child.stdout.readline():
             event = _parse_event(line)
@@ -126,6 +127,11 @@ class Process:
                     self.events.append(event)
                     self._event_arrived.notify_all()
         await child.wait()
+        # A request that was written as the process died broke the pipe. Unless that error is
+        # retrieved, asyncio reports it to the loop's exception handler.
+        child.stdin.close()
+        with suppress(OSError):
+            await child.stdin.wait_closed()
         for future in self._pending.values():
             if not future.done():
                 future.set_exception(self._make_error("exited before it replied"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import subprocess
@@ -216,3 +217,19 @@ async def test_remote_signals_are_sent_concurrently(tmp_path: Path) -> None:
     await asyncio.gather(*(process.start() for process in processes))
     await asyncio.gather(*(process.kill() for process in processes))
     assert [process.exit_status for process in processes] == [-signal.SIGKILL] * 2
+
+
+async def test_kill_with_an_unread_request_reports_nothing_to_the_loop(make: Make) -> None:
+    reported: list[str] = []
+    asyncio.get_running_loop().set_exception_handler(
+        lambda _, context: reported.append(context["message"])
+    )
+    process = make("say(event='up'); time.sleep(60)")
+    await process.start()
+    await process.wait_for_event("up")
+    with pytest.raises(ProcessEnded, match="did not reply"):
+        await process.request("more than a pipe holds", timeout=0.05, data="x" * 2**20)
+    await process.kill()
+    await process.start()  # drops the previous run's pipes
+    gc.collect()
+    assert reported == []
