@@ -72,8 +72,12 @@ def check_recovery(world: World, clients: Clients) -> int:
 
 
 def require_convergence(world: World, timeout: float = _RECOVERY_TIMEOUT) -> None:
-    """Run until every node serves and has applied the whole log. Raise `Violation` at the timeout."""
-    deadline = world.now + timeout
+    """Run until every node serves and has applied the whole log. Raise `Violation` at the timeout.
+
+    The timeout excludes the time that the upload rate requires for one snapshot to each other node.
+    """
+    uploads = (len(world.nodes) - 1) * max(node.upload_seconds for node in world.nodes)
+    deadline = world.now + timeout + uploads
     probes: dict[SimNode, int] = {}
     problem = "convergence was never checked"
     while problem and world.now < deadline:

@@ -48,7 +48,7 @@ _BOOTSTRAP_PEERS: Final = 3
 _NO_SNAPSHOTS_RATE: Final = 0.15
 #: In a scenario with upgrades, the fraction of processes that set ``auto_upgrade=False``.
 _MANUAL_UPGRADE_RATE: Final = 0.1
-#: Upload rates in bytes per second. At the lowest, a transfer takes about a second.
+#: Upload rates in bytes per second. At the lowest, a typical transfer takes about a second.
 _UPLOAD_RATES: Final = (1_000, 5_000, 64 << 20)
 #: The durations of a call in a worker thread, in virtual seconds. Each process draws one.
 _THREAD_SECONDS: Final = (0.0005, 0.0005, 0.005, 0.02)
@@ -191,6 +191,12 @@ class SimNode(MonitoredNode):
         self._clock_error_ms = context.rng.randrange(-2000, 2000)
         self._policy: Final = self._draw_policy()
         context.addresses.append(address_of(self.peer_id))
+
+    @property
+    def upload_seconds(self) -> float:
+        """The least time in which this node's upload rate lets it send its recorded snapshot."""
+        recorded = self.disk.contents.snapshot if self.disk.contents is not None else None
+        return 0.0 if recorded is None else recorded.size / self._policy.rate
 
     def _draw_policy(self) -> SnapshotPolicy:
         rng, mean = self._context.rng, self._context.scenario.snapshot_entries
