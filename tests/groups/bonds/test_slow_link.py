@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
+from collections import defaultdict
 
 import pytest
 
@@ -16,6 +18,8 @@ from mosaik.transport.connection import CHUNK, Connection
 RATE = 4 * 1024 * 1024
 #: Sending this takes several times the election timeout and the bond timeout.
 LONG = "x" * (2 * RATE)
+#: Seconds to wait for the commands. Progress does not extend the caller's deadline.
+PATIENCE = 20
 CONFIG = ConsensusConfig(
     bootstrap_expect=2,
     bootstrap_delay=0.2,
@@ -27,29 +31,35 @@ CONFIG = ConsensusConfig(
 )
 
 
-def _slowly(connection: Connection) -> None:
-    """Replace `Connection._schedule` with a version that limits the bandwidth."""
-    if not connection._scheduled and not connection._paused:
-        connection._scheduled = True
-        wait = min(connection._out_size, CHUNK) / RATE
-        connection._loop.call_later(wait, connection._flush)
+@pytest.fixture
+def slow_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep every connection busy after a write, for as long as its bytes take at `RATE`."""
+    flush = Connection._flush
+    busy_until = defaultdict[Connection, float](float)
+
+    def flush_when_free(connection: Connection) -> None:
+        loop = connection._loop
+        if loop.time() < busy_until[connection]:
+            loop.call_at(busy_until[connection], flush_when_free, connection)
+        else:
+            busy_until[connection] = loop.time() + min(connection._out_size, CHUNK) / RATE
+            flush(connection)
+
+    monkeypatch.setattr(Connection, "_flush", flush_when_free)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("slow_link")
 @pytest.mark.parametrize(
     ("by_leader", "commands"),
     [(True, [LONG]), (False, [LONG]), (False, [LONG[: 64 * 1024]] * 128)],
     ids=["one of the leader's", "one of a follower's", "many of a follower's"],
 )
 async def test_large_commands_on_slow_link_succeed_without_election(
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
-    by_leader: bool,
-    commands: list[str],
+    caplog: pytest.LogCaptureFixture, by_leader: bool, commands: list[str]
 ) -> None:
     """Progress on a large frame must count as liveness, or the bond would end and resend forever."""
     caplog.set_level(logging.INFO, "mosaik.groups")
-    monkeypatch.setattr(Connection, "_schedule", _slowly)
     key = GroupKey.from_secret("a long command and a slow link")
     one, other = (f"127.0.0.1:{port}" for port in free_ports(2))
     async with (
@@ -66,11 +76,13 @@ async def test_large_commands_on_slow_link_succeed_without_election(
         ]
         await asyncio.gather(*(group.when().online() for group in groups))
         leader = next(group for group in groups if group.is_leader)
-        async with asyncio.timeout(20):
+        started = time.monotonic()
+        async with asyncio.timeout(PATIENCE):
             submitter = next(group for group in groups if group.is_leader is by_leader)
             inserts = [Map.Insert(f"long {n}", each) for n, each in enumerate(commands)]
-            await asyncio.gather(*(submitter.execute(insert) for insert in inserts))
+            await asyncio.gather(*(submitter.execute(each, timeout=PATIENCE) for each in inserts))
             await asyncio.gather(*(group.query(Map.Get("long 0")) for group in groups))
+        assert time.monotonic() - started > 3 * CONFIG.election_timeout, "the link was not slow"
         assert leader.is_leader
         assert leader.log_position.term == 1
         assert "missed too many heartbeats" not in caplog.text
