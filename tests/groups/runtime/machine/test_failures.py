@@ -26,7 +26,9 @@ from mosaik import (
 )
 from mosaik.admin.restore import restore_store
 from mosaik.coordination import watch
+from mosaik.groups.bonds.wire import Clearance, ClearanceRequest
 from mosaik.groups.runtime import backup
+from mosaik.groups.runtime.machine.failures.judge import Judge
 from mosaik.groups.runtime.machine.failures.rule import Evidence, blockers
 from mosaik.primitives.membership import Member, Replica, Role
 from mosaik.storage.backup import check_backup
@@ -135,6 +137,18 @@ def test_rule_waits_for_learner_that_can_have_applied_the_command(
     members = [Member(A, Role.VOTER), Member(B, Role.VOTER), Member(C, Role.LEARNER, joined=joined)]
     evidence = {A: Evidence(None, 10), B: Evidence(None, 10), **({C: third} if third else {})}
     assert blockers(10, members, [A, B], evidence, term_start) == expected
+
+
+@pytest.mark.parametrize("joined", [1, 25], ids=["never removed", "joined again in this term"])
+def test_first_clearance_assumes_that_entries_of_earlier_terms_were_applied(joined: int) -> None:
+    """Otherwise a replica that applied a command, and now raises, would consent to voiding it."""
+    granted: list[Clearance] = []
+    judge = Judge(Mock(), term=3, term_start=20, on_own=granted.append)
+    judge.on_request(None, ClearanceRequest(bytes(16), 3, A))
+    view = Mock(commit_index=30, last_index=30)
+    view.configuration.find.return_value = Member(A, Role.LEARNER, joined=joined)
+    judge.grant(view)
+    assert [each.ceiling for each in granted] == [19]
 
 
 def test_rule_waits_for_majority_although_no_other_voter_has_tried() -> None:

@@ -70,7 +70,8 @@ class Judge:
             del self._requests[peer]
             if bond is not None and bond.is_terminated:
                 continue
-            ceiling = rule.ceiling_of(member, self._evidence, self._term_start)
+            # Even a member that joined in this term may have been one before, and kept its log.
+            ceiling = self._evidence.get(member.replica, Evidence(self._term_start - 1)).ceiling
             self._evidence[member.replica], self._cleared[member.replica] = Evidence(), bond
             ceiling = view.commit_index if ceiling is None else ceiling
             (bond.send if bond else self._on_own)(Clearance(request, view.last_index, ceiling))

@@ -18,13 +18,6 @@ class Evidence(NamedTuple):
     raised: int = 0
 
 
-def ceiling_of(member: Member, evidence: Mapping[Replica, Evidence], term_start: int) -> int | None:
-    """Return the highest index that a member can have applied, or None if it is still applying."""
-    if member.replica in evidence:
-        return evidence[member.replica].ceiling
-    return term_start - 1 if member.joined < term_start else 0
-
-
 def blockers(
     index: int,
     members: Iterable[Member],
@@ -42,7 +35,9 @@ def blockers(
     raised = {replica for replica, each in evidence.items() if each.raised == index}
     undecided: set[Replica] = set()
     for member in members:
-        ceiling = ceiling_of(member, evidence, term_start)
+        # A replica that has joined again is also listed with its earlier membership.
+        uncleared = Evidence(term_start - 1 if member.joined < term_start else 0)
+        ceiling = evidence.get(member.replica, uncleared).ceiling
         if (member.replica not in raised) if ceiling is None else ceiling >= index:
             undecided.add(member.replica)
     has_majority = len(raised.intersection(voters)) > len(voters) // 2
