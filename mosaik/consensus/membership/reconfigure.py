@@ -289,13 +289,12 @@ def _due_for_removal(core: Core) -> Iterator[Replica]:
 
 def _superseded_voters(core: Core) -> list[Replica]:
     """Return the voters whose peers now run a newer replica. They will never reply again."""
-    return [
-        voter
-        for voter in core.configuration.voters
-        if voter != core.me
-        and (peer := core.peers.get(voter.peer)) is not None
-        and peer.supersedes(voter)
-    ]
+    return [voter for voter in core.configuration.voters if _is_superseded(core, voter)]
+
+
+def _is_superseded(core: Core, replica: Replica) -> bool:
+    peer = core.peers.get(replica.peer)
+    return replica != core.me and peer is not None and peer.supersedes(replica)
 
 
 def _dead_members(core: Core) -> Iterator[Replica]:
@@ -361,7 +360,19 @@ def on_leave_request(core: Core, sender: Replica, request: LeaveRequest) -> None
     elif request.replica == core.me:
         core.send(sender, LeaveReply(request.replica, 0, core.me, "the leader has to leave itself"))
     else:
-        request_removal(core, request.replica, sender)
+        request_removal(core, _first_to_remove(core, sender, request.replica), sender)
+
+
+def _first_to_remove(core: Core, sender: Replica, replica: Replica) -> Replica:
+    """Return the requested replica, or the predecessor of a sender that wants to leave.
+
+    A replica that gave up on a join may have been added all the same. Its successor repeats the request,
+    and so is confirmed only when its peer is no member at all.
+    """
+    member = core.configuration.of_peer(sender.peer)
+    if replica == sender and member is not None and _is_superseded(core, member.replica):
+        return member.replica
+    return replica
 
 
 def request_removal(core: Core, replica: Replica, waiter: int | Replica) -> None:
@@ -377,8 +388,8 @@ def request_removal(core: Core, replica: Replica, waiter: int | Replica) -> None
 
 
 def _cancel_join(core: Core, replica: Replica) -> None:
-    state = core.reconfigure
-    state.joiners = {peer: each for peer, each in state.joiners.items() if each.replica != replica}
+    """Drop the peer's queued request, which may be a predecessor's. A successor repeats its own."""
+    core.reconfigure.joiners.pop(replica.peer, None)
 
 
 def cancel_removals(core: Core) -> list[tuple[Replica, int]]:

@@ -20,6 +20,7 @@ from mosaik.consensus.messages import (
 from mosaik.consensus.raft import election, transfer
 from mosaik.consensus.state.membership import Removal
 from mosaik.consensus.state.roles import RaftRole
+from mosaik.primitives.membership import Member, Replica, Role
 from mosaik.primitives.position import Cursor
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject, matching, replicate
 from tests.consensus.rules.rule import rule
@@ -282,6 +283,46 @@ def removal_cancels_queued_join() -> None:
     do(transcript, f"leave {queued}", f"deliver {queued}>1")
     assert matching(do(transcript, "run 5"), f"n{queued} answers: done")
     assert leader.configuration.of_peer(peer) is None
+
+
+@rule(
+    "a replica that leaves also removes the incarnation that gave up on its join, but was added",
+    bug(
+        "the earlier incarnation stays a learner",
+        edits(reconfigure._first_to_remove, "return member.replica", "pass"),
+    ),
+)
+def leave_removes_earlier_incarnation() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "node 4", "bond 1 4")
+    leader, joiner = core_of(transcript, 1), core_of(transcript, 4)
+    while leader.configuration.of_peer(joiner.me.peer) is None:
+        do(transcript, "tick 0.01", "deliver 1>4 persist=4 4>1")
+    added = joiner.me
+    while joiner.me == added or joiner.is_uninitialized:
+        do(
+            transcript,
+            "drop 1>4",
+            "tick 0.02",
+            "deliver 1>2 1>3 persist=1 persist=2 persist=3 2>1 3>1",
+        )
+    assert matching(do(transcript, "drop 4>1", "leave 4", "run 5"), "n4.1 answers: done")
+    assert leader.configuration.of_peer(added.peer) is None
+
+
+@rule(
+    "a replica that leaves also cancels the queued join request of its earlier incarnation",
+    bug("the earlier incarnation is added afterwards", skips(reconfigure._cancel_join)),
+)
+def leave_cancels_join_of_earlier_incarnation() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "node 4")
+    leader, earlier = core_of(transcript, 1), core_of(transcript, 4).me
+    leader.reconfigure.joiners[earlier.peer] = Member(earlier, Role.LEARNER)
+    successor = Replica(earlier.peer, earlier.store, 1)
+    reconfigure.request_removal(leader, successor, successor)
+    do(transcript, "run 1")
+    assert leader.configuration.of_peer(earlier.peer) is None
 
 
 @rule(
