@@ -20,6 +20,9 @@ Their processor time is bounded too. The acceptor looks at a ClientHello before 
 badge (see `badges`) is served at once, and is evicted last. The others share a twentieth of the event
 loop's time. They wait in line, and are disconnected if their turn does not come soon.
 
+At most one connection with a badge is accepted in each iteration of the event loop. When a leader dies, all
+its clients reconnect at once, and their handshakes would otherwise delay the votes until the election fails.
+
 Established links are limited too, in total and per peer.
 """
 
@@ -305,17 +308,18 @@ class TlsTransport:
         if lost:  # bounded by `LINGER` and `SHUTDOWN_TIMEOUT`
             await asyncio.wait(lost)
 
-    def _start_handshake(self, sock: socket.socket) -> None:
+    def _start_handshake(self, sock: socket.socket) -> bool:
+        """Return True if the handshake has a badge, and so waits for no budget."""
         try:
             host, port = sock.getpeername()[:2]
         except OSError:  # the peer has already disconnected
             sock.close()
-            return
+            return False
         first = _peek(sock)
         has_badge = None if first is None else self.badges.redeem(first)
         if has_badge is False and len(self._half_open) >= MAX_HALF_OPEN and self._budget.delay():
             sock.close()  # This costs far less than an eviction.
-            return
+            return False
         self._evict_half_open()
         connection = _Accepted(self._on_initiator_hello, str(HostPort(host, port)))
         handshake = self._handshake(sock, connection, has_badge)
@@ -328,6 +332,7 @@ class TlsTransport:
                 sock.close()
 
         task.add_done_callback(done)
+        return bool(has_badge)
 
     def _evict_half_open(self) -> None:
         if len(self._half_open) < MAX_HALF_OPEN:
