@@ -19,7 +19,7 @@ RATE = 4 * 1024 * 1024
 #: Sending this takes several times the election timeout and the bond timeout.
 LONG = "x" * (2 * RATE)
 #: Seconds to wait for the commands. Progress does not extend the caller's deadline.
-PATIENCE = 20
+TIMEOUT = 20
 CONFIG = ConsensusConfig(
     bootstrap_expect=2,
     bootstrap_delay=0.2,
@@ -77,10 +77,10 @@ async def test_large_commands_on_slow_link_succeed_without_election(
         await asyncio.gather(*(group.when().online() for group in groups))
         leader = next(group for group in groups if group.is_leader)
         started = time.monotonic()
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             submitter = next(group for group in groups if group.is_leader is by_leader)
             inserts = [Map.Insert(f"long {n}", each) for n, each in enumerate(commands)]
-            await asyncio.gather(*(submitter.execute(each, timeout=PATIENCE) for each in inserts))
+            await asyncio.gather(*(submitter.execute(each, timeout=TIMEOUT) for each in inserts))
             await asyncio.gather(*(group.query(Map.Get("long 0")) for group in groups))
         assert time.monotonic() - started > 3 * CONFIG.election_timeout, "the link was not slow"
         assert leader.is_leader
