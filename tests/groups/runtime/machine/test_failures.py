@@ -58,6 +58,10 @@ class Ledger(Machine, name="ledger"):
     def later(self, by: int, key: str) -> None:
         self.schedule(Ledger.divide(by), after=0, key=key)
 
+    @command
+    def ignore(self, padding: bytes) -> None:
+        pass
+
     @query
     def all(self) -> list[int]:
         return self.items
@@ -385,6 +389,24 @@ async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_nam
     assert node.peer.short in problems["command_undecided"]
     assert await leader.query(Ledger.all(), Consistency.WEAK) == [1]
     await close_all([leader, other, silent])
+
+
+@pytest.mark.parametrize("backlog", [0, 100])
+async def test_rejoined_replica_skips_command_voided_after_its_removal(
+    world: World, backlog: int
+) -> None:
+    """The term and the bond outlast the removal, but the clearance must not."""
+    (_, _, leader), (_, _, other), (node, _, removed) = await three(world)
+    vars(removed._running.machine)["fallback"] = 1
+    # The leader's report would end the clearance too, but only a heartbeat later.
+    vars(removed._running.host.failures)["_answer_inquiries"] = Mock()
+    await leader.remove(node.peer)
+    await fails(leader.execute(Ledger.divide(0)))
+    # With a backlog, the command arrives well before the configuration that adds the replica again.
+    await asyncio.gather(*(leader.execute(Ledger.ignore(bytes(32_000))) for _ in range(backlog)))
+    await until(lambda: removed.applied >= leader.applied, 30)
+    assert await removed.query(Ledger.all()) == [1]
+    await close_all([leader, other, removed])
 
 
 @pytest.mark.slow

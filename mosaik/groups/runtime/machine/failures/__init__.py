@@ -20,6 +20,8 @@ applies entries only under a *clearance*, which the leader grants for one term a
 * A clearance ends with its bond. The replica has then applied at most the leader's commit index, its
   *ceiling*, and needs a new clearance to go further. A replica that closes, or is too slow to try the
   command, *releases* its clearance and states a lower ceiling.
+* A clearance also ends with the membership, because the commands after a removal are voided without
+  that replica's consent. The removal precedes them in its log, so it releases before it applies one.
 * A member that was never cleared in a term has applied only entries of earlier terms.
 
 `rule` decides from these facts, which the leader's `judge` collects. They are valid for one term. A

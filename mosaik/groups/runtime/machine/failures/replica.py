@@ -199,6 +199,7 @@ class Failures:
             self._judge.grant(view)
         if self.pending is not None or view.term != self._cleared_term:
             self._search(view)
+        self._release_if_removed(view)
         if self.pending is not None:
             self._await_verdict(self.pending, view)
         if self.pending or self._inquiries or view.term != self._cleared_term:
@@ -237,6 +238,14 @@ class Failures:
         lookahead.search(applier.source, view.commit_index, view.applicable_index)
         if self._clearance is not None and lookahead.end >= self._clearance.horizon:
             self._cleared_term = self._clearance.request.term
+
+    def _release_if_removed(self, view: View) -> None:
+        """End the clearance if the log has a removal of this replica after the horizon."""
+        if self._clearance is not None and view.term == self._cleared_term:
+            member = view.configuration.find(self._clearance.request.replica)
+            if member is None or member.joined > self._clearance.horizon:
+                self.release()
+                self._port.wake()
 
     def _answer_inquiries(self, view: View) -> None:
         for bond, (raised, deadline) in list(self._inquiries.items()):
