@@ -9,8 +9,9 @@ reach the leader does not disrupt the cluster.
 
 When the leader's process dies, the operating system closes its sockets. A voter that sees this drops its
 stickiness and campaigns after a short delay that depends on its rank, instead of a full timeout. It retries a
-split vote after a short random delay. Voters that still hear the leader keep rejecting it, so a single broken
-link changes nothing.
+split vote after a short random delay, plus the time since the death. That backoff lets the votes arrive
+over a slow link or from a busy voter. Voters that still hear the leader keep rejecting it, so a single
+broken link changes nothing.
 
 This module stops at counting votes. `step` checks `has_won` and makes the winner the leader.
 """
@@ -28,7 +29,7 @@ from mosaik.primitives.position import Cursor
 
 #: Seconds per rank that a voter waits before it campaigns, after the leader's process died.
 RANK_DELAY: Final = 0.015
-#: The range, in seconds, of the random delay after which such a voter retries.
+#: The range, in seconds, of the random part of the delay after which such a voter retries.
 FAST_RETRY: Final = (0.020, 0.080)
 
 
@@ -88,9 +89,10 @@ def become_candidate(core: Core, *, forced: bool = False) -> None:
 def _campaign(core: Core, role: RaftRole, term: int, *, forced: bool = False) -> None:
     core.assume_role(role)
     core.candidate.votes = {}
-    if core.now < core.candidate.fast_retry_until:
+    elapsed = core.now - core.candidate.leader_died_at
+    if elapsed < core.parameters.election_timeout:
         low, high = FAST_RETRY
-        core.set_election_timer(core.now + low + (high - low) * core.rng.random())
+        core.set_election_timer(core.now + elapsed + low + (high - low) * core.rng.random())
     else:
         core.reset_election_timer()
     request = RequestVote(
@@ -151,7 +153,7 @@ def on_timeout_now(core: Core, sender: Replica, message: TimeoutNow) -> None:
 
 def on_leader_died(core: Core) -> None:
     """Shorten the election timer, because the leader's process has died."""
-    core.candidate.fast_retry_until = core.now + core.parameters.election_timeout
+    core.candidate.leader_died_at = core.now
     if can_campaign(core):
         rank = sum(
             voter < core.me for voter in core.configuration.voters if voter != core.leader_id
@@ -161,7 +163,7 @@ def on_leader_died(core: Core) -> None:
 
 def on_leader_known(core: Core) -> None:
     """Return to normal election timeouts, because there is a leader again."""
-    core.candidate.fast_retry_until = -inf
+    core.candidate.leader_died_at = -inf
 
 
 # -- counting votes ---------------------------------------------------------------------------------

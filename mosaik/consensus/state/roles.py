@@ -68,12 +68,12 @@ class FollowerState:
 class CandidateState:
     """The state of a campaign. Owned by `raft.election`.
 
-    `votes` has the votes or pre-votes so far; True means granted. After the leader's process died, a failed
-    campaign is retried quickly until `fast_retry_until`.
+    `votes` has the votes or pre-votes so far; True means granted. For one election timeout after
+    `leader_died_at`, a failed campaign is retried early.
     """
 
     votes: dict[Replica, bool] = field(default_factory=dict[Replica, bool])
-    fast_retry_until: float = -inf
+    leader_died_at: float = -inf
 
     def on_step_down(self) -> None:
         self.votes = {}

@@ -255,7 +255,7 @@ def election_timeout_is_too_long(patch: pytest.MonkeyPatch) -> None:
         silent = (
             core.leader_id is not None
             and not core.is_leader
-            and core.now >= core.candidate.fast_retry_until
+            and core.now >= core.candidate.leader_died_at + core.parameters.election_timeout
         )
         if silent and core.election_deadline <= core.now < core.follower.lease_start + 30:
             core.reset_election_timer()

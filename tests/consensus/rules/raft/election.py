@@ -249,6 +249,20 @@ def lease_expires_after_election_timeout() -> None:
 
 
 @rule(
+    "after the leader's death, retries back off until slow votes can arrive",
+    bug("the delay stays short", edits(election._campaign, "core.now + elapsed +", "core.now +")),
+)
+def fast_retry_backs_off_for_slow_votes() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "submit 1 a", "run 1", "crash 1")
+    survivors = core_of(transcript, 2), core_of(transcript, 3)
+    deadline = survivors[0].now + survivors[0].parameters.election_timeout
+    while not any(core.is_leader for core in survivors):
+        do(transcript, "tick 0.05", "deliver 2>3 3>2", "tick 0.05", "deliver persist=2 persist=3")
+    assert survivors[0].now < deadline
+
+
+@rule(
     "a bond that times out is no evidence that the leader died (§4.2.3)",
     bug(
         "any lost bond ends the lease",
