@@ -17,11 +17,8 @@ evict a peer at another address. The choice is random because always evicting th
 out a peer with high latency.
 
 Their processor time is bounded too. The acceptor looks at a ClientHello before TLS does. One with a
-badge (see `badges`) is served at once, and is evicted last. The others share a twentieth of the event
+badge (see `badges`) needs no budget, and is evicted last. The others share a twentieth of the event
 loop's time. They wait in line, and are disconnected if their turn does not come soon.
-
-At most one connection with a badge is accepted in each iteration of the event loop. When a leader dies, all
-its clients reconnect at once, and their handshakes would otherwise delay the votes until the election fails.
 
 Established links are limited too, in total and per peer.
 """
@@ -78,6 +75,9 @@ from mosaik.transport.resolver import Resolver
 MAX_HALF_OPEN: Final = 256
 #: Seconds allowed for the TLS handshake and the hello together.
 HANDSHAKE_TIMEOUT: Final = 5.0
+#: Maximum handshakes with a badge that start in one iteration of the event loop. When a leader dies, its
+#: clients all reconnect during the election. More would delay the votes; fewer time out on a busy loop.
+_HANDSHAKE_BATCH: Final = 8
 #: Seconds of handshakes without a badge that a quiet node serves at once.
 STRANGER_BURST: Final = 0.5
 #: Seconds that such a handshake may wait. A node that has joined a group since then redials with a badge.
@@ -245,6 +245,7 @@ class TlsTransport:
         self._stranger_context: SSLContext | None = None
         self._budget = Budget(STRANGER_BURST)
         self._stranger_turn = asyncio.Lock()
+        self._badge_turn = asyncio.Semaphore(_HANDSHAKE_BATCH)
         self._client_context = client_context(secret, x25519=prefers_x25519())
         self._quiet = RateLimitedLog(log)
         self._accept: Callable[[Link], None]  # Set by `start`.
@@ -308,18 +309,17 @@ class TlsTransport:
         if lost:  # bounded by `LINGER` and `SHUTDOWN_TIMEOUT`
             await asyncio.wait(lost)
 
-    def _start_handshake(self, sock: socket.socket) -> bool:
-        """Return True if the handshake has a badge, and so waits for no budget."""
+    def _start_handshake(self, sock: socket.socket) -> None:
         try:
             host, port = sock.getpeername()[:2]
         except OSError:  # the peer has already disconnected
             sock.close()
-            return False
+            return
         first = _peek(sock)
         has_badge = None if first is None else self.badges.redeem(first)
         if has_badge is False and len(self._half_open) >= MAX_HALF_OPEN and self._budget.delay():
             sock.close()  # This costs far less than an eviction.
-            return False
+            return
         self._evict_half_open()
         connection = _Accepted(self._on_initiator_hello, str(HostPort(host, port)))
         handshake = self._handshake(sock, connection, has_badge)
@@ -332,7 +332,6 @@ class TlsTransport:
                 sock.close()
 
         task.add_done_callback(done)
-        return bool(has_badge)
 
     def _evict_half_open(self) -> None:
         if len(self._half_open) < MAX_HALF_OPEN:
@@ -355,6 +354,8 @@ class TlsTransport:
         if has_badge:
             if (task := asyncio.current_task()) in self._half_open:
                 self._half_open[task] = None
+            async with self._badge_turn:
+                await asyncio.sleep(0)
             return self._server_context
         try:
             async with asyncio.timeout(_STRANGER_WAIT), self._stranger_turn:

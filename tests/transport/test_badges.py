@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import ssl
 import time
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
 
 import pytest
 
@@ -11,6 +16,7 @@ from mosaik._util.pacing import Budget
 from mosaik.errors import DialError
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.transport import TlsTransport, tls
+from mosaik.transport.address import HostPort
 from mosaik.transport.badges import Badges
 from tests.transport.echo import NETWORK, Node, client_context
 from tests.waiting import until
@@ -97,3 +103,32 @@ async def test_flood_does_not_evict_a_handshake_with_a_badge(
     for client in (member, *flood):
         client.writer.transport.abort()
     await asyncio.gather(*ends)
+
+
+@pytest.mark.parametrize("is_hello_late", [False, True])
+async def test_burst_of_handshakes_with_badges_is_spread_over_loop_iterations(
+    node: Node, is_hello_late: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    transport, burst, started = node.transport, 3 * tls._HANDSHAKE_BATCH, list[object]()
+    transport.badges.add(LINEAGE)
+    address, wait_for_turn = HostPort.parse(transport.addresses[0]), transport._wait_for_turn
+
+    async def record(*arguments: Any) -> object:
+        started.append(await wait_for_turn(*arguments))
+        return started[-1]
+
+    monkeypatch.setattr(transport, "_wait_for_turn", record)
+    sockets = [socket.create_connection((address.host, address.port)) for _ in range(burst)]
+    if is_hello_late:
+        await until(lambda: len(transport._half_open) == burst)
+    with ExitStack() as stack:
+        wrap = partial(client_context().wrap_socket, do_handshake_on_connect=False)
+        for sock in sockets:  # The loop does not run, so the hellos arrive together.
+            sock.setblocking(False)
+            name = holder(LINEAGE).server_name(None)
+            with pytest.raises(ssl.SSLWantReadError):
+                stack.enter_context(wrap(sock, server_hostname=name)).do_handshake()
+        async with asyncio.timeout(30):
+            while (before := len(started)) < burst:
+                await asyncio.sleep(0)
+                assert len(started) - before <= tls._HANDSHAKE_BATCH

@@ -9,7 +9,7 @@ import socket
 import pytest
 
 from mosaik.transport.listener import Listener
-from tests.waiting import turns, until
+from tests.waiting import turns
 
 
 def listening() -> socket.socket:
@@ -80,28 +80,3 @@ async def test_listener_resumes_after_accept_error(monkeypatch: pytest.MonkeyPat
     sock.close()
     client.close()
     listener.close()
-
-
-@pytest.mark.parametrize(("is_costly", "expected"), [(True, 1), (False, 3)])
-async def test_costly_connections_are_accepted_one_per_loop_iteration(
-    is_costly: bool, expected: int
-) -> None:
-    accepted: list[socket.socket] = []
-    first_iteration: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-
-    def on_accept(sock: socket.socket) -> bool:
-        if not accepted:
-            first_iteration.get_loop().call_soon(lambda: first_iteration.set_result(len(accepted)))
-        accepted.append(sock)
-        return is_costly
-
-    server = listening()
-    clients = [socket.create_connection(server.getsockname()) for _ in range(3)]
-    listener = Listener(server, on_accept, lambda error: None)
-    try:
-        assert await first_iteration == expected
-        await until(lambda: len(accepted) == 3)
-    finally:
-        listener.close()
-        for sock in (*clients, *accepted):
-            sock.close()
