@@ -523,7 +523,8 @@ class Group(Generic[C, Q, R]):
         """Leave the group permanently: remove this node from the membership and delete its log.
 
         Pending commands and queries first get up to ``forward_timeout`` to finish. To stop the node
-        temporarily, use `close` instead.
+        temporarily, use `close` instead. A node that has not finished joining may remain listed as
+        a learner, until a member calls `remove`.
 
         Args:
             end_cluster: Leave even if this node is the only voter. That ends the cluster and
