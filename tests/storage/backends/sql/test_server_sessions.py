@@ -83,7 +83,7 @@ def test_forked_child_does_not_keep_the_lock_of_a_killed_node(url: str) -> None:
 
 
 def test_child_forked_while_connecting_has_no_copy_of_the_session(
-    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     from sqlalchemy import Engine
 
@@ -100,6 +100,8 @@ def test_child_forked_while_connecting_has_no_copy_of_the_session(
         if (child := os.fork()) == 0:
             os.kill(os.getpid(), signal.SIGSTOP)
             os._exit(0)
+        # Also if the store does not open: the child would keep the test run's output open for ever.
+        request.addfinalizer(lambda: (os.kill(child, signal.SIGKILL), os.waitpid(child, 0)))
         os.waitpid(child, os.WUNTRACED)
         return child
 
@@ -115,9 +117,6 @@ def test_child_forked_while_connecting_has_no_copy_of_the_session(
             assert not {session, *files} & set(descriptors(child).values())
     finally:
         store.close()
-        for child in children:
-            os.kill(child, signal.SIGKILL)
-            os.waitpid(child, 0)
 
 
 def test_stores_in_one_database_do_not_block_each_other(subject: ServerUnderTest) -> None:
