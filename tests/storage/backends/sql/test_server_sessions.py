@@ -101,7 +101,8 @@ def test_child_forked_while_connecting_has_no_copy_of_the_session(
             os.kill(os.getpid(), signal.SIGSTOP)
             os._exit(0)
         # Also if the store does not open: the child would keep the test run's output open for ever.
-        request.addfinalizer(lambda: (os.kill(child, signal.SIGKILL), os.waitpid(child, 0)))
+        request.addfinalizer(lambda: os.waitpid(child, 0))
+        request.addfinalizer(lambda: os.kill(child, signal.SIGKILL))  # This one runs first.
         os.waitpid(child, os.WUNTRACED)
         return child
 
