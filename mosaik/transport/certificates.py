@@ -23,7 +23,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 from tempfile import TemporaryFile
-from typing import IO, Final
+from typing import IO, Any, Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
@@ -40,6 +40,8 @@ _AUTHORITY_KEY: Final = Ed25519PrivateKey.from_private_bytes(b"mosaik: everyone 
 # Certificates are valid at all times, so that a wrong clock cannot lock a node out.
 _NOT_BEFORE: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_AFTER: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+#: The most plaintext bytes in a TLS record (RFC 8446, section 5.1).
+_MAX_RECORD: Final = 16384
 
 
 def _x509_name(name: str) -> x509.Name:
@@ -128,8 +130,20 @@ def prefers_x25519() -> bool:
     return True
 
 
+class RecordReader(ssl.SSLObject):
+    """Allocates room for one record per read, which is all that a read returns.
+
+    Event loops ask for 256 KiB. If the allocator maps such a block, every read costs system calls, and
+    every piece of a partly received frame keeps a whole page.
+    """
+
+    def read(self, len: int = 1024, buffer: Any = None) -> bytes:
+        return super().read(min(len, _MAX_RECORD), buffer)
+
+
 def _context(role: int, secret: SecretKey) -> ssl.SSLContext:
     context = ssl.SSLContext(role)
+    context.sslobject_class = RecordReader
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # a peer is identified by its key, not by its address
     context.verify_mode = ssl.CERT_REQUIRED

@@ -34,7 +34,7 @@ from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from ipaddress import ip_address
-from ssl import SSLContext, SSLError, SSLObject
+from ssl import SSLContext, SSLError
 from typing import Final
 
 from mosaik._util.descriptors import new_socket
@@ -53,6 +53,7 @@ from mosaik.transport.address import HostPort, check_local_address, source_key
 from mosaik.transport.announce import AnnouncedAddresses
 from mosaik.transport.badges import Badges
 from mosaik.transport.certificates import (
+    RecordReader,
     client_context,
     prefers_x25519,
     read_peer_id,
@@ -185,7 +186,7 @@ class _Accepted(Connection):
 def metered(context: SSLContext, budget: Budget) -> SSLContext:
     """Charge a context's handshakes, whose cost depends on the key exchange that the peer picks."""
 
-    class Metered(SSLObject):
+    class Metered(RecordReader):
         def do_handshake(self) -> None:
             with budget.spending():
                 super().do_handshake()
