@@ -23,7 +23,13 @@ from unittest.mock import patch
 
 from mosaik import Group, GroupKey, Network
 from mosaik._util.loops import run_together
-from mosaik.cli.node.run import _watch, configure_logging, exit_with_parent, run_async
+from mosaik.cli.node.run import (
+    _watch,
+    configure_logging,
+    exit_with_parent,
+    map_large_blocks,
+    run_async,
+)
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.config import Config
 from mosaik.consensus.parameters import Parameters
@@ -163,6 +169,7 @@ def _main() -> None:
     parser.add_argument("--parent", type=int)
     options, _ = parser.parse_known_args()
     exit_with_parent(options.parent)
+    map_large_blocks()
     config, writer = Config.load(options.config), EventWriter()
     configure_logging(config.logging)
     small_cache = partial(Parameters, tail_entries=_CACHED_ENTRIES)

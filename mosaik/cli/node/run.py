@@ -37,6 +37,10 @@ T = TypeVar("T")
 _Halted = dict["Group[Any, Any, Any]", GroupTerminated]
 
 _PR_SET_PDEATHSIG: Final = 1
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+#: Bytes from which a block gets its own mapping: the size of a TLS connection's receive buffer.
+_LARGE_BLOCK: Final = 256 * 1024
 #: Seconds for which the event loop may hold the GIL while the store's thread waits for it after a
 #: sync. Python's default of 5 ms equals fifty syncs of a fast disk. This value cut a loaded group's
 #: latency by a third.
@@ -80,6 +84,7 @@ def configure_logging(settings: LoggingSection) -> None:
 
 def run_node(load: Callable[[], Config], *, events: bool, control: bool) -> None:
     """Set up logging and run a node until it stops. ``load`` is called again on SIGHUP."""
+    map_large_blocks()
     config = load()
     # Each client takes a file descriptor, and the usual soft limit is only 1,024.
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -145,6 +150,18 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         _trimming = runner.get_loop().create_task(_trim_heap())  # The runner cancels it.
         return runner.run(main)
+
+
+def map_large_blocks() -> None:
+    """Keep large blocks out of glibc's heaps, unless the environment sets the threshold for that.
+
+    By default, glibc raises the threshold to the largest block that was freed. Buffers then fragment
+    the heap as peers reconnect, and each thread keeps twice that size, which `malloc_trim` leaves.
+    """
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None and "MALLOC_MMAP_THRESHOLD_" not in os.environ:
+        mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK)
+        mallopt(_M_TRIM_THRESHOLD, _LARGE_BLOCK)  # Imports may have raised both already.
 
 
 async def _trim_heap() -> None:
