@@ -10,6 +10,7 @@ import socket
 import ssl
 import sys
 import threading
+import tracemalloc
 from collections.abc import AsyncGenerator, Container
 from concurrent.futures import ThreadPoolExecutor
 
@@ -53,6 +54,20 @@ async def test_transport_works_without_memfd_create(monkeypatch: pytest.MonkeyPa
     await client.dial(server.addresses[0], "echo", expect=server.peer)
     await client.close()
     await server.close()
+
+
+async def test_reading_a_small_frame_allocates_no_large_block(node: Node) -> None:
+    client = TlsTransport(SecretKey.generate(), NETWORK)
+    link = await client.dial(node.transport.addresses[0], "echo")
+    tracemalloc.start()
+    try:
+        link.send(b"small")
+        assert await link.receive(5) == b"small"
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        await client.close()
+    assert peak < 128 * 1024
 
 
 # Faulty servers and invalid addresses.

@@ -9,7 +9,13 @@ from pathlib import Path
 
 import pytest
 
-_PROGRAM = """
+pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc's allocator")
+
+_PRELUDE = """
+import mmap
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from mosaik.cli.node import run
 from tests.waiting import until
 
@@ -17,18 +23,61 @@ def resident_pages():
     with open("/proc/self/statm") as file:
         return int(file.read().split()[1])
 
+def allocate(count, size):
+    blocks, before = [None] * count, resident_pages()
+    for index in range(count):
+        blocks[index] = b"x" * size
+    # Measuring here would leave small blocks at the end of the heap.
+    half = before + count * size // mmap.PAGESIZE // 2
+    return blocks, lambda: resident_pages() < half
+
+bytearray(30_000_000)  # Freeing this raises glibc's thresholds.
+with suppress(SystemExit):
+    run.run_node(sys.exit, events=False, control=False)
+"""
+_SMALL_BLOCKS = """
 async def main():
-    before = resident_pages()
-    blocks = [b"x" * 65536 for _ in range(1000)]
-    half = (before + resident_pages()) // 2
+    blocks, is_returned = allocate(1000, 65536)
     blocks = blocks[9::10]  # These keep the heap from shrinking.
-    await until(lambda: resident_pages() < half, 10)
+    await until(is_returned, 10)
+    print(is_returned())
 
 run._TRIM_INTERVAL = 0.01
 run.run_async(main())
 """
+_TLS_BUFFERS = """
+blocks, is_returned = allocate(200, 256 * 1024)
+blocks = blocks[9::10]
+print(is_returned())
+"""
+_THREAD = """
+def work():
+    blocks, is_returned = allocate(400, 65536)
+    blocks.clear()
+    return is_returned()
+
+print(ThreadPoolExecutor().submit(work).result())
+"""
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has malloc_trim")
+def returns_memory(program: str) -> bool:
+    """Run a program in a process that was set up like a node's."""
+    command = [sys.executable, "-c", _PRELUDE + program]
+    return subprocess.check_output(command, cwd=Path(__file__).parents[3]) == b"True\n"
+
+
 def test_free_pages_in_the_middle_of_the_heap_are_returned() -> None:
-    subprocess.run([sys.executable, "-c", _PROGRAM], check=True, cwd=Path(__file__).parents[3])
+    assert returns_memory(_SMALL_BLOCKS)
+
+
+def test_large_block_is_returned_as_soon_as_it_is_freed() -> None:
+    assert returns_memory(_TLS_BUFFERS)
+
+
+def test_free_pages_at_the_end_of_a_threads_heap_are_returned() -> None:
+    assert returns_memory(_THREAD)
+
+
+def test_threshold_from_the_environment_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "1000000")
+    assert not returns_memory(_TLS_BUFFERS)
