@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -21,6 +21,7 @@ from mosaik import (
     GroupTerminated,
     Machine,
     Network,
+    SnapshotPolicy,
     command,
     query,
 )
@@ -329,15 +330,22 @@ async def test_machine_that_chooses_to_stop_ends_the_group(tmp_path: Path) -> No
 CONFIG = fast(bootstrap_expect=3, election_timeout=1.0, forward_timeout=10.0, query_timeout=10.0)
 
 
-def join(node: FakeNode, store: FakeStore, machine: Ledger) -> AnyGroup:
+def join(
+    node: FakeNode, store: FakeStore, machine: Ledger, snapshots: Path | None = None
+) -> AnyGroup:
     stage = node.groups.with_key(KEY).with_state_machine(machine)
+    if snapshots is not None:
+        url = (snapshots / node.peer.short).as_uri()
+        stage = stage.with_snapshots(SnapshotPolicy(url=url, keep=1))
     return stage.with_log_storage(store).with_consensus_config(CONFIG).join()
 
 
-async def three(world: World) -> list[tuple[FakeNode, FakeStore, AnyGroup]]:
+async def three(
+    world: World, snapshots: Path | None = None
+) -> list[tuple[FakeNode, FakeStore, AnyGroup]]:
     """Return the leader and two followers, which have all applied one command."""
     parts = [(await world.node(), FakeStore()) for _ in range(3)]
-    members = [(node, store, join(node, store, Ledger())) for node, store in parts]
+    members = [(node, store, join(node, store, Ledger(), snapshots)) for node, store in parts]
     for _, _, group in members:
         await group.when().online()
     await members[0][2].execute(Ledger.divide(1))
@@ -406,6 +414,27 @@ async def test_rejoined_replica_skips_command_voided_after_its_removal(
     await asyncio.gather(*(leader.execute(Ledger.ignore(bytes(32_000))) for _ in range(backlog)))
     await until(lambda: removed.applied >= leader.applied, 30)
     assert await removed.query(Ledger.all()) == [1]
+    await close_all([leader, other, removed])
+
+
+async def test_replica_rejoined_through_snapshot_skips_command_voided_after_its_removal(
+    world: World, tmp_path: Path
+) -> None:
+    """The snapshot replaces the removal's entry, so the replica never receives that entry."""
+    (_, _, leader), (_, _, other), (node, _, removed) = await three(world, tmp_path)
+    failures = removed._running.host.failures
+    vars(removed._running.machine)["fallback"] = 1
+    vars(failures)["_answer_inquiries"] = Mock()
+    # The replica drops Raft's messages, but keeps its bond and its term.
+    with patch.object(removed._running.host._port, "push_progress"):
+        await leader.remove(node.peer)
+        await leader.execute(Ledger.divide(2))
+        await leader.snapshot()
+        await fails(leader.execute(Ledger.divide(0)))
+        assert failures._clearance is not None
+    await until(lambda: removed.applied >= leader.applied, 30)
+    assert removed._running.activity.counters.snapshots_restored == 1
+    assert await removed.query(Ledger.all()) == [1, 2]
     await close_all([leader, other, removed])
 
 
