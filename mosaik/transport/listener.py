@@ -60,13 +60,14 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
 class Listener:
     """An accept loop that owns a listening socket. Forked children do not keep the accepted sockets.
 
-    `on_accept` gets each accepted socket, which is non-blocking, and must close it.
+    `on_accept` gets each accepted socket, which is non-blocking, and must close it. If it returns True,
+    the next connection waits for the next iteration of the event loop.
     """
 
     def __init__(
         self,
         listening: socket.socket,
-        on_accept: Callable[[socket.socket], None],
+        on_accept: Callable[[socket.socket], bool | None],
         on_error: Callable[[OSError], None],
     ) -> None:
         self._socket = listening
@@ -106,7 +107,8 @@ class Listener:
                 self._on_error(error)
                 return
             accepted_socket.setblocking(False)
-            self._on_accept(accepted_socket)
+            if self._on_accept(accepted_socket):
+                return
 
     def close(self) -> None:
         """Stop accepting and close the listening socket. Closing twice has no effect."""

@@ -310,17 +310,18 @@ class TlsTransport:
         if lost:  # bounded by `LINGER` and `SHUTDOWN_TIMEOUT`
             await asyncio.wait(lost)
 
-    def _start_handshake(self, sock: socket.socket) -> None:
+    def _start_handshake(self, sock: socket.socket) -> bool:
+        """Return True if accepting must slow down, or handshakes with a badge would evict each other."""
         try:
             host, port = sock.getpeername()[:2]
         except OSError:  # the peer has already disconnected
             sock.close()
-            return
+            return False
         first = _peek(sock)
         has_badge = None if first is None else self.badges.redeem(first)
         if has_badge is False and len(self._half_open) >= MAX_HALF_OPEN and self._budget.delay():
             sock.close()  # This costs far less than an eviction.
-            return
+            return False
         self._evict_half_open()
         connection = _Accepted(self._on_initiator_hello, str(HostPort(host, port)))
         handshake = self._handshake(sock, connection, has_badge)
@@ -333,6 +334,7 @@ class TlsTransport:
                 sock.close()
 
         task.add_done_callback(done)
+        return self._badge_turn.locked() and len(self._half_open) >= MAX_HALF_OPEN // 2
 
     def _evict_half_open(self) -> None:
         if len(self._half_open) < MAX_HALF_OPEN:

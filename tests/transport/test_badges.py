@@ -105,6 +105,16 @@ async def test_flood_does_not_evict_a_handshake_with_a_badge(
     await asyncio.gather(*ends)
 
 
+def send_hellos(sockets: list[socket.socket], stack: ExitStack) -> None:
+    """Send a ClientHello with a badge on each socket. The loop does not run, so they arrive together."""
+    wrap = partial(client_context().wrap_socket, do_handshake_on_connect=False)
+    for sock in sockets:
+        sock.setblocking(False)
+        name = holder(LINEAGE).server_name(None)
+        with pytest.raises(ssl.SSLWantReadError):
+            stack.enter_context(wrap(sock, server_hostname=name)).do_handshake()
+
+
 @pytest.mark.parametrize("is_hello_late", [False, True])
 async def test_burst_of_handshakes_with_badges_is_spread_over_loop_iterations(
     node: Node, is_hello_late: bool, monkeypatch: pytest.MonkeyPatch
@@ -122,13 +132,30 @@ async def test_burst_of_handshakes_with_badges_is_spread_over_loop_iterations(
     if is_hello_late:
         await until(lambda: len(transport._half_open) == burst)
     with ExitStack() as stack:
-        wrap = partial(client_context().wrap_socket, do_handshake_on_connect=False)
-        for sock in sockets:  # The loop does not run, so the hellos arrive together.
-            sock.setblocking(False)
-            name = holder(LINEAGE).server_name(None)
-            with pytest.raises(ssl.SSLWantReadError):
-                stack.enter_context(wrap(sock, server_hostname=name)).do_handshake()
+        send_hellos(sockets, stack)
         async with asyncio.timeout(30):
             while (before := len(started)) < burst:
                 await asyncio.sleep(0)
                 assert len(started) - before <= tls._HANDSHAKE_BATCH
+
+
+async def test_burst_of_handshakes_with_badges_above_the_limit_evicts_none(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    transport, burst, evicted = node.transport, 300, list[bool]()
+    transport.badges.add(LINEAGE)
+    address = HostPort.parse(transport.addresses[0])
+
+    async def end_after_turn(*arguments: Any) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        task.add_done_callback(lambda _: evicted.append(task.cancelled()))
+        await transport._wait_for_turn(*arguments)
+
+    monkeypatch.setattr(tls, "MAX_HALF_OPEN", 100)
+    monkeypatch.setattr(transport, "_handshake", end_after_turn)
+    sockets = [socket.create_connection((address.host, address.port)) for _ in range(burst)]
+    with ExitStack() as stack:
+        send_hellos(sockets, stack)
+        await until(lambda: len(evicted) == burst or any(evicted), 30)
+    assert not any(evicted)
