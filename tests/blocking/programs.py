@@ -107,9 +107,11 @@ def fork_while_loop_is_busy(loop: str) -> None:
 
 def exit_with_open_handles(address: str) -> None:
     client = connect(address.replace("127.0.0.1", "localhost"))
+    is_inside = threading.Event()
 
     def hold_forever() -> None:
         with Lock(client, "daemon"):
+            is_inside.set()
             threading.Event().wait()
 
     def after_main() -> None:
@@ -118,7 +120,8 @@ def exit_with_open_handles(address: str) -> None:
         lock.acquire()
         threading.Thread(target=lock.acquire, daemon=True).start()
         threading.Thread(target=hold_forever, daemon=True).start()
-        until(lambda: lock.state().waiters and Lock(client, "daemon").state().holder)
+        # The group lists a holder before its call returns, and the exit would withdraw that call.
+        until(lambda: lock.state().waiters and is_inside.is_set())
 
     threading.Thread(target=after_main).start()
 
