@@ -28,7 +28,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import select
 import socket
+import sys
 from collections import Counter
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
@@ -378,6 +380,8 @@ class TlsTransport:
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 context = await self._wait_for_turn(sock, connection, has_badge)
+                if _has_hung_up(sock):  # Serving it would make the next diallers give up too.
+                    return
                 await loop.connect_accepted_socket(
                     lambda: connection,
                     sock,
@@ -566,6 +570,15 @@ def _peek(sock: socket.socket) -> bytes | None:
     with suppress(OSError):
         return sock.recv(2048, socket.MSG_PEEK)
     return None
+
+
+def _has_hung_up(sock: socket.socket) -> bool:
+    """Return True if the peer has closed its end. Only Linux shows that while data is unread."""
+    if sys.platform != "linux":
+        return False
+    poll = select.poll()
+    poll.register(sock, select.POLLRDHUP)
+    return bool(poll.poll(0))
 
 
 async def _readable(sock: socket.socket) -> None:

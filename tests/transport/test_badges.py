@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
 
@@ -137,6 +138,24 @@ async def test_burst_of_handshakes_with_badges_is_spread_over_loop_iterations(
             while (before := len(started)) < burst:
                 await asyncio.sleep(0)
                 assert len(started) - before <= tls._HANDSHAKE_BATCH
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs POLLRDHUP")
+@pytest.mark.parametrize("has_given_up", [False, True])
+async def test_queued_handshake_is_answered_unless_the_dialler_has_given_up(
+    node: Node, has_given_up: bool
+) -> None:
+    node.transport.badges.add(LINEAGE)
+    address = HostPort.parse(node.transport.addresses[0])
+    with socket.create_connection(address) as sock, ExitStack() as stack:
+        sock.setblocking(False)
+        send_hellos([sock.dup()], stack)
+        if has_given_up:
+            sock.shutdown(socket.SHUT_WR)
+        answer = b""
+        with suppress(ConnectionResetError):
+            answer = await asyncio.get_running_loop().sock_recv(sock, 1)
+    assert bool(answer) is not has_given_up
 
 
 async def test_burst_of_handshakes_with_badges_above_the_limit_evicts_none(
