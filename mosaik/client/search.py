@@ -31,6 +31,9 @@ _MAX_ADDRESSES: Final = 64
 _REDIAL_DELAY: Final = 1.0
 #: Seconds after a member's failure in which its clients keep the others busy with handshakes.
 _RUSH: Final = 1.0
+#: A slow handshake extends the rush by this multiple of its duration, and by at most these seconds.
+_RUSH_FACTOR: Final = 4
+_MAX_RUSH: Final = 4.0
 
 
 class _HasLink(Protocol):
@@ -159,7 +162,7 @@ class MemberSearch(Generic[C]):
         for dials in range(_MAX_ADDRESSES):
             before = len(met)
             try:
-                if offer(await self._connect(address, met)):
+                if offer(await self._timed_connect(address, met)):
                     return
             except MosaikError as error:
                 if isinstance(error, MemberUnavailable):
@@ -168,6 +171,14 @@ class MemberSearch(Generic[C]):
                     on_error(error)
             if len(met) == before or address in self._learned:
                 return
+
+    async def _timed_connect(self, address: str, met: set[PeerId]) -> C:
+        now = asyncio.get_running_loop().time
+        started_at = now()
+        connection = await self._connect(address, met)
+        rush = min(_RUSH_FACTOR * (now() - started_at), _MAX_RUSH)
+        self._rush_ends = max(self._rush_ends, now() + rush)
+        return connection
 
 
 async def _browse(

@@ -137,6 +137,23 @@ def test_client_of_a_failed_leader_waits_for_a_slow_handshake_instead_of_startin
         assert len(contacted) == 1
 
 
+@pytest.mark.parametrize(("delay", "least", "most"), [(0, 0, 1), (0.4, 2, 5)])
+def test_client_of_a_leaderless_member_waits_longer_after_a_slow_handshake(
+    delay: float, least: float, most: float
+) -> None:
+    with with_clients() as (cluster, clients):
+        alone, network = cluster.followers[0], cluster.world.network
+        cluster.isolate(alone)
+        cluster.run_for(10)
+        process = clients.new(alone)
+        network.extra_delay[process.client.peer] = delay
+        process.run(lambda client: client.connect())
+        del network.extra_delay[process.client.peer]
+        started = cluster.now
+        assert process.run(add) == 1
+        assert least < cluster.now - started < most
+
+
 @pytest.mark.parametrize(("was_connected", "join_gap"), [(True, 20), (False, 2)])
 def test_call_waits_between_the_joins_of_nodes_without_data_directory(
     was_connected: bool, join_gap: float
