@@ -361,6 +361,8 @@ class TlsTransport:
                 self._half_open[task] = None
             async with self._badge_turn:
                 await asyncio.sleep(0)
+            if _has_hung_up(sock):  # Serving it would make the next diallers give up too.
+                raise ConnectionResetError
             return self._server_context
         try:
             async with asyncio.timeout(_STRANGER_WAIT), self._stranger_turn:
@@ -380,8 +382,6 @@ class TlsTransport:
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 context = await self._wait_for_turn(sock, connection, has_badge)
-                if _has_hung_up(sock):  # Serving it would make the next diallers give up too.
-                    return
                 await loop.connect_accepted_socket(
                     lambda: connection,
                     sock,
