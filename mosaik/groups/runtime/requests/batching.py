@@ -24,7 +24,8 @@ from mosaik.groups.runtime.requests.queue import CommandQueue, RetrySchedule
 from mosaik.groups.runtime.requests.request import MAX_BATCH_BYTES
 
 #: Limits on one node's commands in flight. The excess waits in this node's memory, not the leader's.
-MAX_INFLIGHT_COMMANDS: Final = 16 * 1024
+#: The leader may receive and decode all of them in one turn of its event loop.
+MAX_INFLIGHT_COMMANDS: Final = 4 * 1024
 MAX_INFLIGHT_BYTES: Final = 16 * 1024 * 1024
 #: The least bytes that may be in flight, and that a batch may hold, however slow the group is.
 _MIN_INFLIGHT_BYTES: Final = 256 * 1024
