@@ -111,7 +111,7 @@ class Router:
                 await self._changed.wait()
             elif current.status.problem:
                 # Give the election time, because no other member is likely to be better yet.
-                await self._wait(current.welcome.heartbeat_interval + self._search.rush())
+                await self._wait(current.welcome.heartbeat_interval + self._search.busy_time())
                 if not self._changed.is_set() and self._dispatcher.is_waiting():
                     await self._improve(current)
             else:

@@ -31,9 +31,9 @@ _MAX_ADDRESSES: Final = 64
 _REDIAL_DELAY: Final = 1.0
 #: Seconds after a member's failure in which its clients keep the others busy with handshakes.
 _RUSH: Final = 1.0
-#: A slow handshake extends the rush by this multiple of its duration, and by at most these seconds.
-_RUSH_FACTOR: Final = 4
-_MAX_RUSH: Final = 4.0
+#: After a handshake, the members count as busy for this multiple of its duration, up to these seconds.
+_BUSY_FACTOR: Final = 4
+_MAX_BUSY: Final = 4.0
 
 
 class _HasLink(Protocol):
@@ -66,6 +66,7 @@ class MemberSearch(Generic[C]):
         self._stagger = stagger
         self._learned: list[str] = []
         self._rush_ends = 0.0
+        self._busy_until = 0.0
 
     def learn(self, members: Iterable[Member]) -> None:
         """Add addresses. The older ones stay, because a member that is cut off lists only itself."""
@@ -82,7 +83,14 @@ class MemberSearch(Generic[C]):
         for addresses in (self._bootstrap, self._learned):
             addresses.sort(key=address.__eq__)
 
-    def rush(self) -> float:
+    def busy_time(self) -> float:
+        """Return the seconds by which the members' handshakes may still prolong an election.
+
+        It does not pace the dials of a search, because a silent address would hold up all later ones.
+        """
+        return max(self._rush(), self._busy_until - asyncio.get_running_loop().time())
+
+    def _rush(self) -> float:
         """Return the seconds for which a slow answer is normal, and more dials would only slow it."""
         return max(0.0, self._rush_ends - asyncio.get_running_loop().time())
 
@@ -138,7 +146,7 @@ class MemberSearch(Generic[C]):
         stopped = asyncio.create_task((stop or asyncio.Event()).wait())
         try:
             await run_staggered(
-                next_attempt, lambda: max(self._stagger, self.rush()), found, stopped
+                next_attempt, lambda: max(self._stagger, self._rush()), found, stopped
             )
         except asyncio.CancelledError:
             if found.done():
@@ -176,8 +184,8 @@ class MemberSearch(Generic[C]):
         now = asyncio.get_running_loop().time
         started_at = now()
         connection = await self._connect(address, met)
-        rush = min(_RUSH_FACTOR * (now() - started_at), _MAX_RUSH)
-        self._rush_ends = max(self._rush_ends, now() + rush)
+        busy_time = min(_BUSY_FACTOR * (now() - started_at), _MAX_BUSY)
+        self._busy_until = max(self._busy_until, now() + busy_time)
         return connection
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -152,6 +153,25 @@ def test_client_of_a_leaderless_member_waits_longer_after_a_slow_handshake(
         started = cluster.now
         assert process.run(add) == 1
         assert least < cluster.now - started < most
+
+
+@pytest.mark.parametrize("stagger", [0, 0.25], ids=["operator", "client"])
+def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger: float) -> None:
+    dialled_at: dict[str, float] = {}
+
+    async def connect(address: str, _: set[PeerId]) -> Any:
+        dialled_at.setdefault(address, asyncio.get_running_loop().time())
+        await asyncio.sleep(3 if address == "silent" else 1)
+        return Mock()
+
+    async def find(_: AnyClient) -> None:
+        search = MemberSearch(connect, ["slow"], stagger)
+        for among in (["slow"], ["silent", "healthy"]):
+            await search.find(lambda _: True, print, among=among)
+
+    with with_clients() as (_, clients):
+        clients.new().run(find)
+    assert dialled_at["healthy"] - dialled_at["silent"] == pytest.approx(stagger, abs=0.1)
 
 
 @pytest.mark.parametrize(("was_connected", "join_gap"), [(True, 20), (False, 2)])
