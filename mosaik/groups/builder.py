@@ -163,7 +163,9 @@ class KeyStage(_Stage):
                 or it implements only one of ``snapshot`` and ``restore``.
         """
         if not isinstance(machine, StateMachine):  # pyright: ignore[reportUnnecessaryIsInstance]  # for untyped callers
-            raise ConfigError(f"with_state_machine takes a StateMachine instance, not {machine!r}")
+            raise ConfigError(
+                f"with_state_machine takes a StateMachine instance, such as Counter(), not {machine!r}"
+            )
         for method in ("apply", "apply_batch", "query", "reset", "snapshot", "restore", "migrate"):
             function = getattr(machine, method)
             if iscoroutinefunction(function) or isasyncgenfunction(function):

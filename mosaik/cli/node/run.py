@@ -153,7 +153,7 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
 
 
 def map_large_blocks() -> None:
-    """Keep large blocks out of glibc's heaps, unless the environment sets the threshold for that.
+    """Keep large blocks out of glibc's heaps, unless `MALLOC_MMAP_THRESHOLD_` is set.
 
     By default, glibc raises the threshold to the largest block that was freed. Buffers then fragment
     the heap as peers reconnect, and each thread keeps twice that size, which `malloc_trim` leaves.

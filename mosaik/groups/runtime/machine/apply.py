@@ -552,7 +552,8 @@ class _Executor:
         except CodecError as error:
             raise ApplyError(
                 f"entry {index} is not a valid command of {type(self._machine).__name__}: "
-                f"{error}. A machine's version must rise whenever its commands change.",
+                f"{error}. Was a command changed, removed or left without @command? Put it back: "
+                "the code must keep every command that its log holds.",
                 index=index,
             ) from error
 

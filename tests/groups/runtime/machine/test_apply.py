@@ -209,7 +209,7 @@ async def test_undecodable_command_reports_entry_index() -> None:
     error = await harness.failed
     assert isinstance(error, ApplyError)
     assert error.index == 4
-    assert "version must rise" in str(error)
+    assert "keep every command that its log holds" in str(error)
 
 
 async def test_applier_ignores_pending_read_after_source_is_replaced() -> None:
