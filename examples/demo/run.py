@@ -96,7 +96,7 @@ class DemoReport(msgspec.Struct, kw_only=True):
             else ""
         )
         return (
-            f"{self.nodes} nodes, {self.generations} generations, {self.entries} log entries, "
+            f"{self.nodes} nodes, {self.entries:,} log entries, "
             f"term {self.term}, {self.seconds:.1f} s\n{failover}"
             f"rejected and resent: {self.resent}; "
             f"unknown outcome: {self.unknown} ({self.unknown_applied} of them applied)"
@@ -241,7 +241,7 @@ class _Killer:
         if self._options.nodes >= 3:
             await self._until("a command after the kill", lambda: self._acknowledged > before)
             self._report.failover.append(time.monotonic() - killed)
-            story += f"; the next one after {self._report.failover[-1]:.3f} s"
+            story += f"; writes resumed after {self._report.failover[-1]:.3f} s"
         self._say(story)
         await node.start()
         await node.wait_for_event("online", timeout=TIMEOUT)
