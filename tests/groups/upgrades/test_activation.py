@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
+from mosaik.consensus import Refused, Submit, steady
+from mosaik.consensus.raft import leader as raft_leader
+from mosaik.consensus.state.core import Core
 from mosaik.errors import ApplyError, ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups import Observer
 from mosaik.machines import ApplyContext
+from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId
 from tests.groups.upgrades.support import V1, V2, Add, AddV2, Clear, Nodes, Total
 from tests.waiting import until
@@ -71,6 +76,26 @@ async def test_one_member_without_auto_upgrade_makes_the_group_wait_for_upgrade(
     assert await follower.group.upgrade() == 2
     assert await asyncio.gather(*(node.group.upgrade() for node in nodes)) == [2, 2, 2]
     assert [(node.machine.total, node.machine.migrations) for node in nodes] == [(300, [2])] * 3
+
+
+async def test_refused_record_is_proposed_again_without_a_busy_loop(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (node,) = await nodes.form(V1())
+    on_submit, refused_at = raft_leader.on_submit, list[float]()
+
+    def refuse_at_first(core: Core, submit: Submit) -> None:
+        if submit.kind is EntryKind.VERSION and len(refused_at) < 20:
+            refused_at.append(core.now)
+            core.respond(Refused(submit.token, None, "a leadership transfer is in progress"))
+        else:
+            on_submit(core, submit)
+
+    monkeypatch.setattr(raft_leader, "on_submit", refuse_at_first)
+    monkeypatch.setattr(steady, "is_steady", Mock(return_value=False))  # as during a transfer
+    group = await node.restart(V2())
+    await group.when().machine_version(2)
+    assert refused_at[-1] - refused_at[0] > group.settings.heartbeat_interval
 
 
 async def test_snapshot_is_migrated_only_if_it_precedes_the_activation(nodes: Nodes) -> None:

@@ -98,6 +98,7 @@ class Activation:
         self.schemas = SchemaCheck(self._code.schemas, self._status, auto_upgrade=auto_upgrade)
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
+        self._was_refused = False
         #: The version and the encoded record that `initial_record` returned last.
         self._initial = (0, b"")
 
@@ -187,8 +188,9 @@ class Activation:
 
     def poll(self, *, is_requested: bool = False) -> None:
         """At the leader, append a record if one is due. A request overrides ``auto_upgrade``."""
-        view = self._port.view
-        if view is None or not view.is_leader:
+        view, was_refused, self._was_refused = self._port.view, self._was_refused, False
+        # Leave a retry to a later turn, or a leadership transfer would refuse it in a busy loop.
+        if view is None or not view.is_leader or was_refused:
             return
         in_force, is_recorded = self._applier.version, self._is_recorded()
         if (in_force == self._code.version and is_recorded) or not self.is_current(view):
@@ -209,3 +211,4 @@ class Activation:
     def _on_reply(self, reply: Reply) -> None:
         if isinstance(reply, Refused):
             self._proposed = (b"", 0, 0)  # It was not appended, so allow another proposal.
+            self._was_refused = True
