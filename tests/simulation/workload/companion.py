@@ -27,11 +27,7 @@ from tests.simulation.world.world import World
 
 __all__ = ["Companion"]
 
-_CONFIG: Final = GroupConfig(
-    GroupKey.from_secret("the companion of a simulated group"),
-    ConsensusConfig(),
-    NoOp().signature(),
-)
+_KEY: Final = GroupKey.from_secret("the companion of a simulated group")
 #: The mean time between two actions, in virtual seconds.
 _PAUSE_SECONDS: Final = 2.0
 #: The fraction of actions that close a bond, and the fraction that violate the protocol.
@@ -49,10 +45,12 @@ class Companion:
         self._received: Counter[Bond] = Counter()
         schemas = SchemaCheck([()], lambda: (b"", 1), auto_upgrade=True)
         groups: Any = node.groups  # `Groups` has no public way to run a mesh without a replica.
-        mesh = Mesh(groups._node, _CONFIG, self._bonds, self, groups._peering, schemas)
+        # A shared configuration would keep the nodes of all earlier seeds alive.
+        config = GroupConfig(_KEY, ConsensusConfig(), NoOp().signature())
+        mesh = Mesh(groups._node, config, self._bonds, self, groups._peering, schemas)
 
         def find_mesh(group_id: Digest) -> Mesh | None:
-            return mesh if group_id == _CONFIG.group_id else groups._find_mesh(group_id)
+            return mesh if group_id == config.group_id else groups._find_mesh(group_id)
 
         groups._acceptor._find_mesh = find_mesh
         mesh.start()
