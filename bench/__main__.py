@@ -60,7 +60,7 @@ DELAY = 0.001
 def main(arguments: Sequence[str]) -> int:
     """Run the benchmarks and print their tables. Return 1 if a measurement of mosaik failed."""
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
-    parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PUBLISHED)
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
     parser.add_argument("--items", type=int, default=10_000_000, help="length of the stream runs")
     parser.add_argument("--keys", type=int, default=1_000_000, help="size of the clients' group")
@@ -86,7 +86,7 @@ def main(arguments: Sequence[str]) -> int:
         results[name] = report._asdict()
         if not options.json:
             print(f"### {name}\n\n{text}\n", flush=True)
-        if options.write:
+        if options.write and name in PUBLISHED:
             write(DOCS / "reference" / "benchmarks.md", name, text)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))
@@ -223,6 +223,8 @@ PARTS = {
     "flood": _flood,
     "encryption": _encryption,
 }
+#: The parts that run by default. `baseline` compares two commits, so it is for contributors.
+PUBLISHED = [name for name in PARTS if name != "baseline"]
 
 
 def _machine() -> str:
