@@ -236,6 +236,8 @@ class SimDisk:
             return self.corrupted_since_wipe
         if isinstance(error, InvalidSnapshot | SnapshotUnavailable):
             return self.has_lost_snapshot
+        if isinstance(error, StorageUnavailable):  # The commit that creates the store has failed.
+            return self.has_failed_commit and isinstance(error.__cause__, OSError)
         return isinstance(error, StorageFull | StoragePoisoned) and self.has_failed_commit
 
 

@@ -10,6 +10,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Engine
 from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.open import translate_open_errors
 from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore
@@ -30,7 +31,8 @@ class SimStore(EngineStore):
 
     def __init__(self, context: RunContext, node: MonitoredNode, disk: SimDisk) -> None:
         engine = SimEngine(disk)
-        record, watermark = claim(engine, node.peer, disk.url, disk.watermark)
+        with translate_open_errors(disk.url):  # as every backend does
+            record, watermark = claim(engine, node.peer, disk.url, disk.watermark)
         assert watermark is not None
         super().__init__(
             engine,
