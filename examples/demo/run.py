@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from pathlib import Path
 from statistics import median
 from typing import Any, Final
@@ -16,8 +17,9 @@ import msgspec
 
 from examples.demo.load import DemoRecord, LoadGenerator, generations
 from examples.demo.verify import verify
+from examples.demo.watchdog import Watchdog
 from mosaik._util.loops import run_together
-from mosaik.errors import ConfigError, MosaikError
+from mosaik.errors import ConfigError
 from mosaik.groups import Group
 from mosaik.groups.config import Observer
 from mosaik.machines import Map
@@ -37,13 +39,6 @@ WINDOW: Final = 64
 MAX_KILL_DELAY: Final = 0.02
 #: Entries between two snapshots. It is far below the default, so that kills interrupt snapshots too.
 SNAPSHOT_INTERVAL: Final = 1000
-#: Seconds to wait for any one step. While waiting for many commands, the timeout restarts at each
-#: acknowledgement, because large commands on a slow disk take time.
-TIMEOUT: Final = 10.0
-
-
-class DemoStalled(MosaikError):
-    """The group made no progress within the timeout."""
 
 
 class DemoOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,7 +110,7 @@ async def run_demo(options: DemoOptions, directory: Path, say: Callable[[str], N
 
     Raises:
         ConfigError: The backend does not survive a kill, or its URL is invalid.
-        MosaikError: The group did not start, or did not recover from a kill in time.
+        MosaikError: The group did not start, or did not recover from a kill.
     """
     started = time.monotonic()
     report = DemoReport(
@@ -131,15 +126,19 @@ async def run_demo(options: DemoOptions, directory: Path, say: Callable[[str], N
         network="mosaik-demo",
         snapshots={"entries": SNAPSHOT_INTERVAL},
     )
-    say(f"starting {options.nodes} nodes on {report.backend} in {directory}")
-    async with cluster:
-        say("waiting for a leader")
-        await cluster.wait_online(timeout=TIMEOUT)
-        load = await _replicate(options, cluster, report, say)
-        say("stopping all nodes")
-        await cluster.stop()
-        say("restarting all nodes and comparing their data")
-        findings, last = await verify(cluster, load.ledger)
+    watchdog = Watchdog(cluster, say)
+    try:
+        watchdog.report(f"starting {options.nodes} nodes on {report.backend} in {directory}")
+        await watchdog.wait_for(cluster.start(timeout=inf))
+        watchdog.report("waiting for a leader")
+        await watchdog.wait_for(cluster.wait_online(timeout=inf))
+        load = await watchdog.wait_for(_replicate(options, cluster, report, watchdog))
+        watchdog.report("stopping all nodes")
+        await watchdog.wait_for(cluster.stop(timeout=inf))
+        watchdog.report("restarting all nodes and comparing their data")
+        findings, last = await verify(cluster, load.ledger, watchdog)
+    finally:
+        await cluster.kill()
     ledger = load.ledger
     report.acknowledged, report.unknown = len(ledger.acknowledged), len(ledger.unknown)
     report.unknown_applied = len(findings.unknown_applied)
@@ -152,21 +151,14 @@ async def run_demo(options: DemoOptions, directory: Path, say: Callable[[str], N
 
 
 async def _replicate(
-    options: DemoOptions, cluster: Cluster, report: DemoReport, say: Callable[[str], None]
+    options: DemoOptions, cluster: Cluster, report: DemoReport, watchdog: Watchdog
 ) -> LoadGenerator:
     async with Network(cluster.network, bootstrap=cluster.addresses) as network:
         consensus = cluster.consensus.with_leadership(Observer())
         builder = network.groups().with_key(cluster.key).with_state_machine(Map(str, str))
         async with builder.with_consensus_config(consensus).join() as group:
-            try:
-                async with asyncio.timeout(TIMEOUT):
-                    await group.when().online()
-            except TimeoutError as error:
-                raise DemoStalled(
-                    f"the demo's client could not join the group within {TIMEOUT:.0f} s; "
-                    f"see the nodes' logs in {cluster.directory}"
-                ) from error
-            killer = _Killer(options, cluster, group, report, say)
+            await group.when().online()
+            killer = _Killer(options, cluster, group, report, watchdog)
             load = LoadGenerator(
                 group,
                 generations(options.records),
@@ -186,7 +178,7 @@ class _Killer:
     _cluster: Cluster
     _group: Group[Any, Any, Any]
     _report: DemoReport
-    _say: Callable[[str], None]
+    _watchdog: Watchdog
 
     def __post_init__(self) -> None:
         self._random = random.Random(self._options.seed)  # noqa: S311 - not for security
@@ -196,6 +188,7 @@ class _Killer:
     def on_acknowledged(self) -> None:
         self._acknowledged += 1
         self._arrived.set()
+        self._watchdog.on_progress()
 
     async def run(self, load: LoadGenerator) -> None:
         """Perform all kills, then tell the load generator to finish."""
@@ -213,7 +206,7 @@ class _Killer:
         over all phases of replication.
         """
         while True:
-            await self._until("enough commands to kill again", can_kill)
+            await self._until(can_kill)
             await asyncio.sleep(self._random.uniform(0, MAX_KILL_DELAY))  # see above
             if can_kill():
                 return
@@ -239,27 +232,17 @@ class _Killer:
         )
         # With fewer than three nodes there is no quorum until the node restarts.
         if self._options.nodes >= 3:
-            await self._until("a command after the kill", lambda: self._acknowledged > before)
+            await self._until(lambda: self._acknowledged > before)
             self._report.failover.append(time.monotonic() - killed)
             story += f"; writes resumed after {self._report.failover[-1]:.3f} s"
-        self._say(story)
-        await node.start()
-        await node.wait_for_event("online", timeout=TIMEOUT)
+        self._watchdog.report(story)
+        await node.start(timeout=inf)
+        await node.wait_online(timeout=inf)
 
-    async def _until(self, what: str, condition: Callable[[], bool]) -> None:
-        try:
-            while not condition():
-                self._arrived.clear()
-                async with asyncio.timeout(TIMEOUT):
-                    await self._arrived.wait()
-        except TimeoutError as error:
-            running = [node.name for node in self._cluster.nodes if node.is_running]
-            raise DemoStalled(
-                f"no command was acknowledged for {TIMEOUT:.0f} s while waiting for "
-                f"{what} (kills: {self._report.kills}, acknowledged: "
-                f"{self._acknowledged}, running: {running}, leader: {self._leader()}); "
-                f"see the nodes' logs in {self._cluster.directory}"
-            ) from error
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            self._arrived.clear()
+            await self._arrived.wait()
 
 
 def per_node_url(backend: str) -> str:

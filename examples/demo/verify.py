@@ -6,17 +6,19 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import zip_longest
+from math import inf
 from typing import Any, Final
 
 from examples.demo.load import CommandLedger
+from examples.demo.watchdog import Watchdog
 from mosaik.machines import Map
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.position import Cursor
 from mosaik.testing.offline import StoredLog
 from mosaik.testing.processes.cluster import Cluster
+from mosaik.testing.processes.node import ClusterNode
+from mosaik.testing.processes.process import RequestFailed
 
-#: Seconds to wait for a node to replay its log.
-REPLAY_TIMEOUT: Final = 120.0
 #: Keys listed per finding. The rest are only counted.
 _MAX_LISTED: Final = 3
 
@@ -42,19 +44,19 @@ class DemoFindings:
         self.messages.append(f"{where}: {len(affected)} {what}: {listed}")
 
 
-async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings, Cursor]:
+async def verify(
+    cluster: Cluster, ledger: CommandLedger, watchdog: Watchdog
+) -> tuple[DemoFindings, Cursor]:
     """Start the stopped nodes, check their states with linearizable reads, then check the stored logs.
 
     Return the problems, and the position of the last entry in the longest log.
     """
     findings = DemoFindings()
     check_results(findings, ledger)
-    await cluster.start()
-    await cluster.wait_online()
+    await watchdog.wait_for(cluster.start(timeout=inf))
     last = max(ledger.acknowledged.values(), default=0)
     for node in cluster.nodes:
-        await node.wait_applied(last, timeout=REPLAY_TIMEOUT)
-        state = await node.query(Map.Items(), timeout=REPLAY_TIMEOUT)
+        state = await watchdog.wait_for(_read_state(node, last))
         check_state(findings, node.name, state, ledger)
     # Kill the nodes: a leader that stops gracefully transfers leadership, which appends to the log.
     await cluster.kill()
@@ -67,6 +69,17 @@ async def verify(cluster: Cluster, ledger: CommandLedger) -> tuple[DemoFindings,
         for log in logs.values()
     ]
     return findings, max(ends, key=lambda end: end.index)
+
+
+async def _read_state(node: ClusterNode, index: int) -> Any:
+    while True:
+        await node.wait_online(timeout=inf)
+        await node.wait_applied(index, timeout=inf)
+        try:
+            return await node.query(Map.Items(), timeout=inf)
+        except RequestFailed as error:
+            if error.kind not in {"Offline", "QueryOffline"}:  # Slow nodes may lose their leader.
+                raise
 
 
 def check_results(findings: DemoFindings, ledger: CommandLedger) -> None:

@@ -207,21 +207,31 @@ class Cluster:
             )
         return Client(self.network, bootstrap=self.addresses, key=self.key, **options)
 
-    async def start(self) -> None:
+    async def start(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Start every node that is not running, and wait until each one listens.
 
+        Args:
+            timeout: Seconds to wait.
+
         Raises:
-            ProcessEnded: A node exited during startup.
+            ProcessEnded: A node exited during startup, or the timeout expired.
             ConfigError: This system cannot run an instrumented cluster.
         """
         if self._proxy is not None and not self._proxy.is_running:
             check_source_addresses(len(self.nodes))
             await self._proxy.start()
-        await asyncio.gather(*(node.start() for node in self.nodes if not node.is_running))
+        await asyncio.gather(*(node.start(timeout=timeout) for node in self if not node.is_running))
 
-    async def stop(self) -> None:
-        """Stop every running node gracefully, and wait for all of them to exit."""
-        await asyncio.gather(*(node.stop() for node in self.nodes if node.is_running))
+    async def stop(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
+        """Stop every running node gracefully, and wait for all of them to exit.
+
+        Args:
+            timeout: Seconds to wait.
+
+        Raises:
+            ProcessEnded: A node did not exit in time and was killed.
+        """
+        await asyncio.gather(*(node.stop(timeout=timeout) for node in self if node.is_running))
 
     async def kill(self) -> None:
         """Kill all nodes at the same time with SIGKILL, and wait for them to exit."""

@@ -83,28 +83,35 @@ class ClusterNode:
         """Whether the process exists. A paused node counts as running."""
         return self.process.is_running
 
-    async def start(self) -> None:
+    async def start(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Start the node and wait until it listens.
 
+        Args:
+            timeout: Seconds to wait.
+
         Raises:
-            ProcessEnded: The node exited during startup. The message includes the end of its log.
+            ProcessEnded: The node exited during startup, or the timeout expired. The message
+                includes the end of its log.
         """
         self._config_file.write_text(_to_toml(self.settings))
         await self.process.start()
-        event = await self.process.wait_for_event("listening", timeout=DEFAULT_TIMEOUT)
+        event = await self.process.wait_for_event("listening", timeout=timeout)
         self._peer = PeerId(event["peer"])
 
     async def kill(self) -> None:
         """Kill the node with SIGKILL, so that it flushes and closes nothing, and wait for it to exit."""
         await self.process.kill()
 
-    async def stop(self) -> None:
+    async def stop(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Stop the node gracefully with SIGTERM, and wait for it to exit.
+
+        Args:
+            timeout: Seconds to wait.
 
         Raises:
             ProcessEnded: The node did not exit in time and was killed.
         """
-        await self.process.stop(DEFAULT_TIMEOUT)
+        await self.process.stop(timeout)
 
     async def restart(self) -> None:
         """Kill the node with SIGKILL and start it again."""
