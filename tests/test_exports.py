@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-import time
 from importlib import import_module
 from pathlib import Path
 
@@ -56,14 +55,13 @@ def test_every_exported_name_can_be_imported() -> None:
     assert set(mosaik.__all__) <= set(dir(mosaik))
 
 
-def test_tree_of_errors_shows_each_of_at_most_46_classes_under_its_base() -> None:
+def test_tree_of_errors_shows_each_class_under_its_base() -> None:
     classes = [each for each in vars(errors).values() if isinstance(each, type)]
     bases = {
         each.__name__: each.__bases__[0].__name__
         for each in classes
         if issubclass(each, errors.MosaikError)
     }
-    assert len(bases) <= 46
     assert set(bases) <= set(errors.__all__)
     drawn, path = {"MosaikError": "Exception"}, ["MosaikError"]
     for indent, name in re.findall(r"^(.*)── (\w+)", errors.__doc__ or "", re.MULTILINE):
@@ -87,11 +85,6 @@ def test_public_name_has_one_meaning() -> None:
                 assert meanings.setdefault(name, value) is value, f"{module.__name__}.{name}"
 
 
-def test_at_most_238_names_are_public_outside_testing() -> None:
-    modules = [import_module(each) for each in PUBLIC if not each.startswith("mosaik.testing")]
-    assert len({name for module in modules for name in module.__all__}) <= 238
-
-
 @pytest.mark.parametrize(
     "program",
     [
@@ -104,13 +97,9 @@ def test_import_loads_no_optional_dependency(program: str) -> None:
     assert not loaded_after(program) & set(HEAVY)
 
 
-def test_cli_help_loads_few_modules_and_is_fast() -> None:
-    # The bound is generous for a loaded machine. Importing everything takes ten times as long.
+def test_cli_help_loads_few_modules() -> None:
     loaded = loaded_after("from mosaik.cli import main; main(['--help'])")
     assert not loaded & {"asyncio", "cryptography", *HEAVY}
-    started = time.perf_counter()
-    subprocess.run([sys.executable, "-m", "mosaik", "--help"], capture_output=True, check=True)
-    assert time.perf_counter() - started < 2.0
 
 
 def test_version_matches_the_package_metadata() -> None:

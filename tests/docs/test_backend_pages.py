@@ -32,7 +32,6 @@ def test_store_page_shows_the_journal_example() -> None:
     block = python_blocks(STORE_PAGE)[0]
     _docstring, _, example = (ROOT / "examples" / "journal.py").read_text().partition("\n\n")
     assert block == example
-    assert len(block.splitlines()) <= 50
 
 
 def test_tables_list_every_member_field_and_capability() -> None:

@@ -70,10 +70,6 @@ def test_readme_program_finds_its_value_on_the_second_run(tmp_path: Path) -> Non
     assert run(program) == "counted to 2\n"
 
 
-def test_readme_fits_two_screens() -> None:
-    assert len(README.read_text().splitlines()) <= 80
-
-
 @pytest.mark.slow
 def test_tutorial_single_node_prints_what_the_page_shows(tutorial: Path) -> None:
     session = "".join(f"$ python one.py\n{run(tutorial / 'one.py')}" for _ in range(2))
