@@ -1,22 +1,23 @@
 # The targets need only Python 3.11 or newer with pip, and make. They install everything else into a virtual
-# environment in this clone, and update it when pyproject.toml changes.
+# environment in this clone, and update it when pyproject.toml or constraints.txt changes.
 
 PYTHON ?= python3
 VENV ?= .mosaik/venv
 BIN := $(VENV)/bin
+INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt
 SOURCES := mosaik tests bench migrations examples
 
-KEY := $(shell cat pyproject.toml | cksum | cut -d' ' -f1)
+KEY := $(shell cat pyproject.toml constraints.txt | cksum | cut -d' ' -f1)
 USER_STAMP := $(VENV)/.user-$(KEY)
 DEV_STAMP := $(VENV)/.dev-$(KEY)
 DOCS_STAMP := $(VENV)/.docs-$(KEY)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards golden soak clean
+.PHONY: help install demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards golden soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
-	@echo "make test              test every feature once, in under five minutes"
+	@echo "make test              test every feature once"
 	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
 	@echo "make test-all          run both"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
@@ -29,7 +30,11 @@ help:
 	@echo "make cards             run the conformance kit on every backend"
 	@echo "make golden            record the golden files of the formats and the public names"
 	@echo "make soak PART=...     run a long, resumable campaign; without PART, list them"
+	@echo "make install           only create the virtual environment, as the other targets do"
+	@echo "make lock              update the locked versions in constraints.txt; ARGS=--upgrade takes the newest"
 	@echo "make clean             remove the virtual environment and all caches"
+
+install: $(DEV_STAMP)
 
 # Options of the demo: make demo ARGS="--backend lmdb --kills 3"
 demo: $(USER_STAMP)
@@ -69,7 +74,8 @@ fix: $(DEV_STAMP)
 	$(BIN)/ruff format $(SOURCES)
 	$(BIN)/ruff check --fix $(SOURCES)
 
-docs: $(DOCS_STAMP)
+docs: $(DEV_STAMP) $(DOCS_STAMP)
+	@$(BIN)/python -m tests.docs.tables
 	@NO_MKDOCS_2_WARNING=1 PATH=$(BIN):$$PATH mkdocs build
 	@echo "Open .mosaik/site/index.html"
 
@@ -91,24 +97,34 @@ golden: $(DEV_STAMP)
 soak: $(DEV_STAMP)
 	@$(BIN)/python -m tests.soak $(PART) $(FROM)
 
+# One file serves every platform and Python version. Its environment is separate, because the main one
+# cannot be installed while the file contradicts pyproject.toml.
+lock:
+	@$(PYTHON) -m venv .mosaik/lock
+	@.mosaik/lock/bin/python -m pip install --quiet uv
+	@.mosaik/lock/bin/uv pip compile --quiet --universal --python-version 3.11 --no-annotate \
+		--custom-compile-command 'make lock' --output-file constraints.txt \
+		--extra all --group install --group dev --group docs pyproject.toml $(ARGS)
+
 clean:
 	rm -rf .mosaik .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist
 
-# Python 3.11's pip is too old for dependency groups, so it is upgraded first.
+# Python 3.11's pip is too old for dependency groups, so it is upgraded first. An isolated build would not
+# use the locked versions.
 $(USER_STAMP):
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "mosaik needs Python 3.11 or newer; name one with PYTHON=...")'
 	@echo "Installing mosaik and its backends into $(VENV)" >&2
 	@$(PYTHON) -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --upgrade 'pip>=25.1'
-	@$(BIN)/python -m pip install --quiet --editable '.[all]'
+	@$(INSTALL) pip hatchling editables
+	@$(INSTALL) --no-build-isolation --editable '.[all]'
 	@touch $@
 
 $(DEV_STAMP): $(USER_STAMP)
 	@echo "Installing the tools" >&2
-	@$(BIN)/python -m pip install --quiet --group dev
+	@$(INSTALL) --group dev
 	@touch $@
 
 $(DOCS_STAMP): $(USER_STAMP)
 	@echo "Installing the documentation tools" >&2
-	@$(BIN)/python -m pip install --quiet --group docs
+	@$(INSTALL) --group docs
 	@touch $@

@@ -30,7 +30,6 @@ def run(*command: str | Path, cwd: Path = ROOT) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
 def test_readme_program_runs_on_the_lowest_declared_versions(tmp_path: Path) -> None:
     probe = (
         *PIP,

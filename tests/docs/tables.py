@@ -1,17 +1,15 @@
-"""Generate the tables of `docs/reference/simulator.md`.
-
-Run `python -m tests.simulation.selftest.docs_tables` to print them.
-"""
+"""Write the tables of the simulator and the conformance kit into their pages. `make docs` runs this."""
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
 
+from bench.report import DOCS, write
+from mosaik.testing.storage.rule import Guarantee
+from mosaik.testing.storage.rulebook import rules
 from tests.simulation import FAULTS
 from tests.simulation.bugs import BUGS, SimulatedBug
-
-__all__ = ["bugs", "faults"]
 
 
 def bugs() -> Iterator[str]:
@@ -60,5 +58,21 @@ def faults() -> Iterator[str]:
         yield f"| {name} | {mean / 2:g} to {mean * 2:g} |"
 
 
+def rules_of(guarantee: Guarantee) -> Iterator[str]:
+    """Yield the table of a guarantee's conformance rules."""
+    yield "| Rule | Requirement |"
+    yield "|---|---|"
+    for rule in rules(guarantee):
+        yield f"| `{rule.id}` | {rule.statement.replace('|', '&#124;')} |"
+
+
+def main() -> None:
+    reference = DOCS / "reference"
+    write(reference / "simulator.md", "faults", "\n".join(faults()))
+    write(reference / "simulator.md", "bugs", "\n".join(bugs()))
+    for guarantee in Guarantee:
+        write(reference / "storage-rules.md", guarantee, "\n".join(rules_of(guarantee)))
+
+
 if __name__ == "__main__":
-    print("\n".join([*faults(), "", *bugs()]))
+    main()
