@@ -1,4 +1,4 @@
-"""Decide which tests are too slow for ``make test``, and how their time is limited."""
+"""Decide which tests are too slow for ``make test``, which clock they use, and how their time is limited."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ import gc
 import os
 import signal
 from collections.abc import Generator
-from typing import Final, Protocol
+from contextlib import nullcontext
+from typing import Final, Protocol, cast
 
 import pytest
+from pytest_asyncio import is_async_test
 
 from mosaik.testing.storage.rule import Rule
 from tests.run import ROOT, SIMULATIONS
+from tests.virtual_time import virtual_time
 
 #: Conformance rules that enumerate crash states, failing calls or corrupt bytes. Each takes seconds per
 #: backend. The other rules of each family stay in ``make test``.
@@ -53,6 +56,37 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+#: Tests that depend on other processes, on other event loops or on the kernel's timers.
+REAL_TIME: Final = (
+    "tests/blocking/",
+    "tests/cli/",
+    "tests/deploy/",
+    "tests/discovery/test_mdns.py",
+    "tests/docs/",
+    "tests/endurance/",
+    "tests/etcd/",
+    "tests/monitoring/",
+    "tests/processes/",
+    "tests/storage/backends/sql/",
+    "tests/storage/snapshots/test_s3.py",
+    "tests/testing/processes/",
+    "tests/transport/",
+)
+
+
+@pytest.fixture(autouse=True)
+def choose_clock(request: pytest.FixtureRequest) -> Generator[None]:
+    """Run an asynchronous test in virtual time, unless it needs the real clock."""
+    test = cast("pytest.Function", request.node)  # pyright: ignore[reportUnknownMemberType]
+    is_virtual = (
+        is_async_test(test)
+        and not test.nodeid.startswith(REAL_TIME)
+        and not any(marker.name in {"real_time", "alone"} for marker in test.iter_markers())
+    )
+    with virtual_time() if is_virtual else nullcontext():
+        yield
 
 
 class TimeoutSettings(Protocol):

@@ -91,6 +91,7 @@ async def test_nodes_of_different_networks_do_not_connect() -> None:
         assert len(one.discovery().catalog()) == len(two.discovery().catalog()) == 0
 
 
+@pytest.mark.real_time
 async def test_killed_and_closed_peers_are_both_noticed_at_once() -> None:
     async with Network("test") as one:
         for how in (signal.SIGKILL, signal.SIGINT):

@@ -13,6 +13,7 @@ from tests.machines.test_machine import Booking, SeatsV2, Taken
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.real_time
 @pytest.mark.slow
 async def test_cluster_runs_a_machine_and_dump_shows_its_calls(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -98,6 +98,7 @@ async def programs(tmp_path: Path) -> AsyncIterator[Programs]:
             await each.process.communicate(b"")
 
 
+@pytest.mark.real_time
 async def test_items_and_gaps_add_up_through_slow_readers_resets_kills_and_revocation(
     programs: Programs,
 ) -> None:
@@ -149,6 +150,7 @@ async def test_items_and_gaps_add_up_through_slow_readers_resets_kills_and_revoc
     assert (two, 12_000) in guest.lost  # It cannot know how much it was denied.
 
 
+@pytest.mark.real_time
 async def test_price_feed_example_keeps_recording_after_its_leader_is_killed(
     tmp_path: Path,
 ) -> None:

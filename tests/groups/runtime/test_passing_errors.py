@@ -140,6 +140,7 @@ async def test_snapshot_that_stays_unreadable_is_replaced_by_that_of_a_peer(
     assert await member.value() == 10
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("spare", [0, 3])
 async def test_start_waits_for_descriptors_to_open_store(tmp_path: Path, spare: int) -> None:
     """With three, the error comes from SQLite, which does not name its cause."""

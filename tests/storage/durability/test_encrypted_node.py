@@ -145,6 +145,7 @@ async def test_no_file_of_an_encrypted_node_holds_the_marker(tmp_path: Path, bac
     assert not [*encrypted.rglob(f"*{KEY.id}")]
 
 
+@pytest.mark.real_time
 @pytest.mark.slow
 async def test_no_table_of_an_encrypted_node_holds_the_marker(
     tmp_path: Path, subject: ServerUnderTest

@@ -438,6 +438,7 @@ async def test_replica_rejoined_through_snapshot_skips_command_voided_after_its_
     await close_all([leader, other, removed])
 
 
+@pytest.mark.real_time
 @pytest.mark.slow
 async def test_instrumented_processes_void_a_command_and_their_states_agree(tmp_path: Path) -> None:
     machine, root = "tests.groups.runtime.machine.test_failures:Ledger", Path(__file__).parents[4]

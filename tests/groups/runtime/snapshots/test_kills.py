@@ -16,6 +16,7 @@ from mosaik.machines import Counter
 from mosaik.testing import Cluster
 
 
+@pytest.mark.real_time
 @pytest.mark.slow
 async def test_killed_node_restarts_from_snapshot_with_every_acknowledged_command(
     tmp_path: Path,
