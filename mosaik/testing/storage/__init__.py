@@ -7,6 +7,8 @@ from the command line.
 Each `Rule` belongs to a `Guarantee`. The rules kill processes, inject system call errors, simulate
 power failures and corrupt files, always on temporary stores. Those that trace system calls need
 Linux and strace.
+
+`SnapshotStoreConformance` is a smaller kit for snapshot stores.
 """
 
 from mosaik.testing.storage.backend import PEER, BackendUnderTest
@@ -24,6 +26,7 @@ from mosaik.testing.storage.report_card import (
 )
 from mosaik.testing.storage.rule import Guarantee, Rule, rule
 from mosaik.testing.storage.rulebook import rules
+from mosaik.testing.storage.snapshot_conformance import SnapshotStoreConformance
 
 __all__ = [
     "PEER",
@@ -38,6 +41,7 @@ __all__ = [
     "RuleOutcome",
     "RuleResult",
     "RuleViolation",
+    "SnapshotStoreConformance",
     "StorageConformance",
     "check_backend",
     "make_entries",

@@ -16,7 +16,7 @@ from mosaik.errors import SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots import file as file_module
 from mosaik.storage.snapshots.file import FileSnapshotStore
-from tests.storage.snapshots.conformance import SnapshotStoreConformance
+from mosaik.testing.storage import SnapshotStoreConformance
 from tests.storage.snapshots.support import collect, stream
 
 

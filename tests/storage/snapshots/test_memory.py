@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
-from tests.storage.snapshots.conformance import SnapshotStoreConformance
+from mosaik.testing.storage import SnapshotStoreConformance
 
 
 class TestMemoryStore(SnapshotStoreConformance):

@@ -15,7 +15,7 @@ from mosaik.errors import SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.testing import free_ports
-from tests.storage.snapshots.conformance import SnapshotStoreConformance
+from mosaik.testing.storage import SnapshotStoreConformance
 from tests.storage.snapshots.s3_server import KEY_ID, s3_url, serve_s3
 from tests.storage.snapshots.support import GROUP, LAST, METADATA, PEER, collect, stream
 

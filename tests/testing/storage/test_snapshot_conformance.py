@@ -11,8 +11,7 @@ import pytest
 
 from mosaik.storage.snapshots import SnapshotStore
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
-from mosaik.testing.storage import RuleViolation
-from tests.storage.snapshots.conformance import SnapshotStoreConformance
+from mosaik.testing.storage import RuleViolation, SnapshotStoreConformance
 
 
 class KeepsFirstVersion(MemorySnapshotStore):

@@ -1,7 +1,5 @@
 """The conformance rules for snapshot stores, as a pytest base class."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from abc import ABC, abstractmethod
@@ -41,7 +39,7 @@ class SnapshotStoreConformance(ABC):
 
     ```python
     from mosaik.storage.snapshots import open_snapshot_store
-    from tests.storage.snapshots.conformance import SnapshotStoreConformance
+    from mosaik.testing.storage import SnapshotStoreConformance
 
     class TestMine(SnapshotStoreConformance):
         def open_store(self, directory):
