@@ -72,13 +72,13 @@ async def test_simultaneous_dials_leave_one_link() -> None:
     async with Network("test") as one, Network("test", bootstrap=one.addresses) as two:
         address = one.addresses[0]
         await asyncio.gather(
-            two.discovery().dial(address),
-            two.discovery().dial(address),
+            two.discovery().sync_with(address),
+            two.discovery().sync_with(address),
             one.discovery().dial(two.addresses[0]),
         )
         await until(lambda: is_neighbour(one, two.peer) and is_neighbour(two, one.peer))
-        await until(lambda: one.peer in two.discovery().catalog())
-        await until(lambda: two.peer in one.discovery().catalog())
+        assert one.peer in two.discovery().catalog()
+        assert two.peer in one.discovery().catalog()
 
 
 async def test_nodes_of_different_networks_do_not_connect() -> None:
@@ -87,7 +87,7 @@ async def test_nodes_of_different_networks_do_not_connect() -> None:
         Network("other", bootstrap=one.addresses) as two,
     ):
         with pytest.raises(DialError, match="another network"):
-            await two.discovery().dial(one.addresses[0])
+            await two.discovery().sync_with(one.addresses[0])
         assert len(one.discovery().catalog()) == len(two.discovery().catalog()) == 0
 
 
@@ -278,7 +278,7 @@ async def test_failing_handler_closes_only_its_link() -> None:
         one.register("broken/1", broken)
         link = await two.transport.dial(one.addresses[0], "broken/1")
         assert await ending(link) == CloseReason.UNEXPECTED_CLOSE
-        await two.discovery().dial(one.addresses[0])
+        await two.discovery().sync_with(one.addresses[0])
         assert reported == [bug]
 
 

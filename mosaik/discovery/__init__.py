@@ -9,10 +9,16 @@ from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus
 from mosaik.discovery.discovery import Discovery
+from mosaik.discovery.events import Events, PeerDeparted, PeerDiscovered, PeerEvent, PeerUpdated
 
 __all__ = [
     "BootstrapStatus",
     "Catalog",
     "Discovery",
     "DiscoveryConfig",
+    "PeerEvent",
+    "Events",
+    "PeerDeparted",
+    "PeerDiscovered",
+    "PeerUpdated",
 ]

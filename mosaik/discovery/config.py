@@ -14,12 +14,14 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
         purge_after: The time after which an entry that was not renewed is removed. It must be at
             least twice the longest announce interval, or live nodes would be removed.
         max_time_drift: How far ahead of this node's clock an entry may be dated.
+        events_backlog: The number of events queued for a reader of `events()` before the oldest are
+            dropped.
         min_neighbours: The node dials known peers until it has this many gossip links.
         max_neighbours: The node refuses incoming gossip links once it has this many. Its own dials,
             of bootstrap addresses and absent group members, can exceed the limit.
         max_peers: The maximum number of entries in the catalog.
         max_bytes: The maximum total size of the entries in the catalog, in bytes.
-        dial_timeout: The timeout for connecting to a peer.
+        dial_timeout: The timeout for connecting to a peer, and for `sync_with`.
         initial_backoff: The delay after the first failed dial of an address. It doubles with each
             failure.
         max_backoff: The upper limit of that delay.
@@ -32,6 +34,7 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
     announce_jitter: float = 0.5
     purge_after: float = 300.0
     max_time_drift: float = 50.0
+    events_backlog: int = 100
     min_neighbours: int = 8
     max_neighbours: int = 32
     max_peers: int = 4096

@@ -14,20 +14,29 @@ from mosaik.discovery.address_book import AddressBook
 from mosaik.discovery.catalog import Catalog, PeerTable, UpsertResult
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus, DialLog, NeighbourDialer
+from mosaik.discovery.events import (
+    EventReaders,
+    Events,
+    PeerDeparted,
+    PeerDiscovered,
+    PeerUpdated,
+)
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.mdns import Mdns
 from mosaik.discovery.subscribers import Subscribers
 from mosaik.discovery.wire import PROTOCOL, SignedDeparture
-from mosaik.errors import CodecError, DialCause, DialError
+from mosaik.errors import CodecError, ConfigError, DialCause, DialError, LinkClosed
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.refresh import OwnTickets
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.badges import Badges
-from mosaik.transport.contract import Link, Transport
+from mosaik.transport.contract import CloseReason, Link, Transport
 
+#: Attempts of `sync_with` when its link keeps being replaced by a simultaneous dial.
+_MAX_SYNC_ATTEMPTS: Final = 3
 #: Seconds between checks of the wall clock, which can jump at any time, as after a suspend.
 _CLOCK_CHECK_INTERVAL: Final = 5.0
 #: The wall clock counts as stepped if it moves by more than this against the monotonic clock. Peers
@@ -104,6 +113,7 @@ class Discovery:
         )
         self._subscribers: Subscribers[PeerId] = Subscribers()
         self._watchers: Subscribers[Catalog] = Subscribers()
+        self._event_readers = EventReaders()
         self._tasks: list[asyncio.Task[None]] = []
         self._notify_scheduled = False
         self._last_neighbours: dict[PeerId, GossipPeer] = {}
@@ -130,6 +140,13 @@ class Discovery:
             return status
         is_dialling = not all(self._dialer.has_failed(peer) for peer, _ in self._new_hints())
         return status._replace(is_searching=self._mdns.is_waiting or is_dialling)
+
+    def events(self) -> Events:
+        """Return an asynchronous iterator over the peer events that occur from now on."""
+        events = Events(self._config.events_backlog, self._event_readers)
+        if self._closed:
+            events.close()
+        return events
 
     def subscribe(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
         """Call `callback` with the id of each peer whose entry is added, renewed or removed.
@@ -189,9 +206,20 @@ class Discovery:
                 if not droppable:
                     raise type(error)(
                         f"no room for {ticket!r}: {error}. replace_ticket() replaces all tickets of a "
-                        "class, and remove_tickets_of() removes them"
+                        "class, and remove_ticket() removes one"
                     ) from error
                 kept.discard(droppable.pop(0))
+
+    def remove_ticket(self, id_: bytes) -> bool:
+        """Remove the ticket whose `Ticket.id` is `id_`. Return True if it was present.
+
+        Raises:
+            ConfigError: `id_` is not an id.
+        """
+        untyped: Any = id_
+        if not isinstance(untyped, bytes):  # Returning False would leave the ticket in force.
+            raise ConfigError(f"remove_ticket() takes ticket.id, not {type(id_).__name__}")
+        return self._set_tickets(ticket for ticket in self.me().tickets if ticket.id != id_)
 
     def remove_tickets_of(self, class_: bytes) -> bool:
         """Remove all tickets of a class. Return True if there were any."""
@@ -270,6 +298,38 @@ class Discovery:
         if errors and len(errors) == len(addresses):
             raise errors[0]
 
+    async def sync_with(self, address: str) -> None:
+        """Exchange catalogs with the node at an address, and wait until its catalog has arrived.
+
+        Raises:
+            DialError: The node did not answer within `dial_timeout`, or the link closed first.
+        """
+        try:
+            async with asyncio.timeout(self._config.dial_timeout):
+                await self._pull_from(address)
+        except TimeoutError:
+            raise DialError(
+                f"{address} did not send its catalog within {self._config.dial_timeout:g} s"
+            ) from None
+        except LinkClosed as error:
+            raise DialError(f"{address} did not send its catalog: {error}") from error
+
+    async def _pull_from(self, address: str) -> None:
+        # The dialler or the peer may dial at the same time, and that link may replace this one.
+        for attempt in range(_MAX_SYNC_ATTEMPTS):
+            peer = await self._connect(address, None)
+            neighbour = self._gossip.neighbours.get(peer)
+            try:
+                if neighbour is None:
+                    raise LinkClosed(CloseReason.ALREADY_BONDED, "the link was replaced by another")
+                neighbour.send_pull(self._table.raws())
+                await neighbour.wait_synced()
+            except LinkClosed as closed:
+                if closed.code != CloseReason.ALREADY_BONDED or attempt == _MAX_SYNC_ATTEMPTS - 1:
+                    raise
+            else:
+                return
+
     def accept(self, link: Link) -> None:
         """Take over an incoming link for the discovery protocol."""
         self._announce_addresses()
@@ -340,6 +400,7 @@ class Discovery:
         local = self.me()
         departure = SignedDeparture.sign(self._secret, local.network, local.version, self._now_ms())
         self._gossip.close(departure)
+        self._event_readers.close()
         if self._mdns is not None:
             await self._mdns.close()
 
@@ -383,11 +444,13 @@ class Discovery:
             self._dialer.wake()
         if not entry.groups.isdisjoint(self.me().groups):
             self._address_book.record(entry)
+        self._event_readers.publish(PeerDiscovered(entry) if new else PeerUpdated(entry))
         self._subscribers.publish(entry.peer)
         self._schedule_notify()
 
     def peer_departed(self, peer: PeerId) -> None:
         self._dialer.forget(peer)
+        self._event_readers.publish(PeerDeparted(peer))
         self._subscribers.publish(peer)
         self._schedule_notify()
 

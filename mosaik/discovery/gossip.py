@@ -165,11 +165,11 @@ class Gossip:
         if self.neighbours.get(neighbour.peer) is neighbour:
             del self.neighbours[neighbour.peer]
         neighbour.link.close(code, reason)
-        neighbour.link_lost()
+        neighbour.link_lost(code, reason)
 
     def _on_close(self, neighbour: GossipPeer, code: int, reason: str, died: bool) -> None:
         log.debug("the discovery link with %s ended: %s (%d)", neighbour.peer.short, reason, code)
-        neighbour.link_lost()
+        neighbour.link_lost(code, reason)
         if self.neighbours.get(neighbour.peer) is neighbour:
             del self.neighbours[neighbour.peer]
             self._handler.neighbours_changed()
@@ -300,7 +300,7 @@ class Gossip:
         try:
             match item:
                 case CatalogEnd():
-                    neighbour.has_synced = True
+                    neighbour.catalog_ended()
                 case DepartureMessage(raw):
                     self._handle_departure(neighbour, raw)
                 case bytes():

@@ -2,14 +2,14 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from mosaik._util.pacing import Budget
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.rate_limit import SENDER_SHARE, TokenBucket, Update, UpdateQueue, update_size
-from mosaik.discovery.wire import CatalogEnd, codec, encode_batches
-from mosaik.errors import ProtocolViolation
+from mosaik.discovery.wire import CatalogEnd, Pull, codec, encode_batches
+from mosaik.errors import LinkClosed, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.transport.contract import Link
 
@@ -40,7 +40,9 @@ class GossipPeer:
         self.link: Final = link
         self.created_at: Final = self._loop.time()
         self.last_heard = self.created_at
-        self.has_synced = False
+        self._catalogs_received = 0
+        self._sync_changed = asyncio.Event()
+        self._close_info: tuple[int, str] | None = None
         self._receive_limit = TokenBucket(config, self.created_at)
         self._send_limit = TokenBucket(config, self.created_at, SENDER_SHARE)
         self._urgent = UpdateQueue(config)
@@ -53,6 +55,10 @@ class GossipPeer:
     @property
     def peer(self) -> PeerId:
         return self.link.remote
+
+    @property
+    def has_synced(self) -> bool:
+        return self._catalogs_received > 0
 
     def age(self) -> float:
         """Return the seconds since the link was established."""
@@ -122,8 +128,32 @@ class GossipPeer:
         self._catalog = raws
         self.flush()
 
-    def link_lost(self) -> None:
-        """Stop sending, because the link has closed."""
+    def send_pull(self, raws: Sequence[bytes]) -> None:
+        """Request the peer's catalog.
+
+        The peer charges its reply to this node's rate limit. `raws`, this node's catalog, estimates
+        its size.
+        """
+        self._send_limit.spend(len(raws), sum(map(len, raws)), self._loop.time())
+        self.link.send(codec.encode(Pull()))
+
+    async def wait_synced(self) -> None:
+        """Wait until the peer's next full catalog has arrived. Raise `LinkClosed` if the link closes."""
+        before = self._catalogs_received
+        while self._catalogs_received == before:
+            if self._close_info is not None:
+                raise LinkClosed(*self._close_info)
+            self._sync_changed.clear()
+            await self._sync_changed.wait()
+
+    def catalog_ended(self) -> None:
+        self._catalogs_received += 1
+        self._sync_changed.set()
+
+    def link_lost(self, code: int, reason: str) -> None:
+        """Stop sending, because the link has closed, and fail any `wait_synced` call."""
+        self._close_info = self._close_info or (code, reason)
+        self._sync_changed.set()
         if self._timer is not None:
             self._timer.cancel()
 

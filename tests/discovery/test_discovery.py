@@ -3,21 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from mosaik.discovery import Discovery, discovery
+from mosaik.discovery import (
+    Discovery,
+    PeerDeparted,
+    PeerDiscovered,
+    PeerEvent,
+    PeerUpdated,
+    discovery,
+)
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
 from mosaik.discovery.wire import PROTOCOL
-from mosaik.errors import CodecError, DialError
+from mosaik.errors import CodecError, ConfigError, DialError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import MAX_TICKETS_OF_CLASS, PeerEntry, SecretKey
 from mosaik.primitives.ticket import Ticket
-from mosaik.transport import Link
+from mosaik.transport import CloseReason, Link
 from tests.waiting import leave_time, turns, until
 
 if TYPE_CHECKING:
@@ -50,8 +59,14 @@ async def test_ticket_changes_reach_other_nodes(net: Net) -> None:
     assert owner.add_ticket(Ticket(yours, b"3"))
     version = owner.me().version
     assert not owner.add_ticket(Ticket(mine, b"1")), "a duplicate is not added"
+    assert not owner.remove_ticket(Ticket(mine, b"9").id)
     assert owner.me().version == version, "a no-op does not bump the version"
     await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"1", b"2", b"3"])
+    not_an_id: Any = Ticket(mine, b"1")
+    with pytest.raises(ConfigError, match=r"takes ticket\.id"):
+        owner.remove_ticket(not_an_id)
+    assert owner.remove_ticket(Ticket(mine, b"1").id)
+    await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"2", b"3"])
     assert owner.replace_ticket(Ticket(mine, b"4"))
     await until(lambda: sorted(tickets_seen(other.discovery, owner)) == [b"3", b"4"])
     assert owner.remove_tickets_of(mine)
@@ -265,6 +280,65 @@ async def test_subscriber_sees_discovery_update_and_departure(net: Net) -> None:
     assert await entries.get() is None
 
 
+async def test_events_report_discovery_update_and_departure_until_close(net: Net) -> None:
+    one = await net.node()
+    events = one.discovery.events()
+    two = await net.node([one])
+    discovered = await anext(events)
+    assert isinstance(discovered, PeerDiscovered)
+    assert discovered.entry.peer == two.peer
+    two.discovery.add_groups(Digest("g"))
+    while True:
+        updated = await anext(events)
+        assert isinstance(updated, PeerUpdated)
+        if updated.entry.groups:
+            break
+    await two.close()
+    assert await anext(events) == PeerDeparted(two.peer)
+    await one.close()
+    with pytest.raises(StopAsyncIteration):
+        await anext(events)
+
+
+async def test_slow_reader_loses_oldest_events(net: Net) -> None:
+    one = await net.node(events_backlog=3)
+    events = one.discovery.events()
+    for _ in range(5):
+        other = await net.node([one])
+        await until(partial(one.knows, other.peer))
+    assert events.lost >= 2
+    assert isinstance(await anext(events), PeerDiscovered | PeerUpdated)
+
+
+async def test_abandoned_event_iterator_is_unsubscribed(net: Net) -> None:
+    """Leaving an `async for` does not close the iterator, so its backlog must be garbage-collected."""
+    one, _ = await net.full(2)
+    streams = [one.discovery.events() for _ in range(5)]
+    streams[0].close()
+    assert len(one.discovery._event_readers.open) == 4
+    streams.clear()
+    gc.collect()
+    assert not one.discovery._event_readers.open
+
+
+async def test_awaited_event_iterator_is_not_collected(net: Net) -> None:
+    """This holds even if nothing else refers to the waiting task."""
+    (one,) = await net.full(1)
+    received: list[PeerEvent] = []
+
+    async def read() -> None:
+        received.append(await anext(one.discovery.events()))
+
+    task = weakref.ref(asyncio.create_task(read()))
+    await leave_time(0.01)
+    gc.collect()
+    assert task() is not None
+    two = await net.node([one])
+    await until(lambda: received)
+    assert isinstance(received[0], PeerDiscovered)
+    assert received[0].entry.peer == two.peer
+
+
 async def test_watcher_is_called_once_per_loop_iteration(net: Net) -> None:
     node = await net.node()
     await leave_time(0.01)
@@ -300,13 +374,34 @@ async def test_failing_subscriber_is_reported_and_does_not_block_others(net: Net
     assert set(reported) == {bug}
 
 
-async def test_dial_fetches_catalog_or_raises(net: Net) -> None:
+async def test_dial_and_sync_with_fetch_catalog_or_raise(net: Net) -> None:
     one, two = await net.full(2)
     three = await net.node()
-    await three.discovery.dial("memory:unused", two.address)
-    await until(lambda: three.knows(one.peer, two.peer))
+    await three.discovery.sync_with(one.address)
+    assert three.knows(one.peer, two.peer)
+    await three.discovery.sync_with(one.address)
+    four = await net.node()
+    await four.discovery.dial("memory:unused", two.address)
+    await until(lambda: four.knows(one.peer, two.peer, three.peer))
     with pytest.raises(DialError, match="nothing listens"):
-        await three.discovery.dial("memory:unused", "memory:none")
+        await four.discovery.dial("memory:unused", "memory:none")
+    with pytest.raises(DialError):
+        await four.discovery.sync_with("memory:unused")
+
+
+@pytest.mark.parametrize("closes", [False, True])
+async def test_sync_with_raises_if_the_catalog_never_arrives(
+    net: Net, monkeypatch: pytest.MonkeyPatch, closes: bool
+) -> None:
+    def withhold(self: GossipPeer, raws: object) -> None:
+        if closes and not self.link.initiator:
+            asyncio.get_running_loop().call_soon(self.link.close, CloseReason.TOO_MANY, "no room")
+
+    monkeypatch.setattr(GossipPeer, "send_catalog", withhold)
+    silent = await net.node()
+    node = await net.node(dial_timeout=30 if closes else 0.05)
+    with pytest.raises(DialError, match="no room" if closes else r"catalog within 0\.05 s"):
+        await node.discovery.sync_with(silent.address)
 
 
 async def test_simultaneous_dial_leaves_one_link(net: Net) -> None:
@@ -354,5 +449,6 @@ async def test_close_is_idempotent(net: Net) -> None:
     node = await net.node()
     await node.close()
     await node.close()
+    assert [event async for event in node.discovery.events()] == []
     node.discovery.add_groups(Digest("g"))
     assert node.discovery.me().groups == frozenset()
