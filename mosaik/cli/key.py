@@ -21,6 +21,9 @@ from mosaik.tickets import (
     Es256SigningKey,
     Es384SigningKey,
     Es512SigningKey,
+    Hs256,
+    Hs384,
+    Hs512,
     SigningKey,
     load_signing_key,
     load_verifying_key,
@@ -36,6 +39,9 @@ _KINDS: Final[Mapping[str, Callable[[], SigningKey]]] = {
     "es256": Es256SigningKey.random,
     "es384": Es384SigningKey.random,
     "es512": Es512SigningKey.random,
+    "hs256": Hs256.random,
+    "hs384": Hs384.random,
+    "hs512": Hs512.random,
 }
 _file = click.Path(dir_okay=False, path_type=Path)
 
@@ -59,7 +65,8 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
     """Write a new key to PATH, readable only by you.
 
     Copy a group key to every member. Keep a ticket signing key with the issuer, and give the
-    members its public key.
+    members its public key. The hs* kinds are shared secrets without a public key: any node that can
+    verify tickets can also issue them.
 
     A client or an operator needs an identity if the group requires tickets. Its peer id is printed.
     """
@@ -70,7 +77,8 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
         write_key_file(path, secret)
         click.echo(f"{path}: wrote an identity; issue its tickets with --peer {secret.peer.hex()}")
         return
-    if kind in {_GROUP, _ENCRYPTION} and public is not None:
+    is_shared = kind.startswith("hs")
+    if (kind in {_GROUP, _ENCRYPTION} or is_shared) and public is not None:
         raise click.UsageError(f"a {kind} key has no public key; omit --public")
     if kind == _GROUP:
         GroupKey.generate().write_file(path)
@@ -82,9 +90,10 @@ def generate(path: Path, kind: str, public: Path | None) -> None:
         return
     signing_key = _KINDS[kind]()
     signing_key.write_file(path)
-    click.echo(
-        f"{path}: wrote a ticket signing key ({signing_key.algorithm}); keep it with the issuer"
+    advice = (
+        "copy it to every member and keep it secret" if is_shared else "keep it with the issuer"
     )
+    click.echo(f"{path}: wrote a ticket signing key ({signing_key.algorithm}); {advice}")
     if public is not None:
         signing_key.verifying_key().write_file(public)
         click.echo(f"{public}: wrote the public key; copy it to every member")
@@ -108,7 +117,7 @@ def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:
     if content.startswith(FILE_PREFIX):
         encryption_key = EncryptionKey.from_file(path, allow_group_access=allow_group_access)
         return {"kind": "encryption key", "id": encryption_key.id}
-    if not content.startswith(b"-----BEGIN"):
+    if not content.startswith((b"{", b"-----BEGIN")):
         group_key = read_key_or_credential(path, allow_group_access)
         if isinstance(group_key, Credential):
             return describe_credential(group_key)
@@ -122,9 +131,9 @@ def _describe_key(path: Path, allow_group_access: bool) -> dict[str, str]:
         kind = "verifies tickets"
     else:
         verifying = signing.verifying_key()
-        kind = "signs tickets"
-    return {
-        "kind": kind,
-        "algorithm": verifying.algorithm,
-        "fingerprint": verifying.fingerprint.hex(),
-    }
+        is_symmetric = isinstance(verifying, SigningKey)
+        kind = "signs and verifies tickets" if is_symmetric else "signs tickets"
+    fields = {"kind": kind, "algorithm": verifying.algorithm}
+    if verifying.kid is not None:
+        fields["kid"] = verifying.kid
+    return {**fields, "fingerprint": verifying.fingerprint.hex()}

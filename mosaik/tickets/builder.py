@@ -43,6 +43,9 @@ class JwtTicketBuilder:
     ticket = builder.build(peer)
     ```
 
+    Args:
+        key: The signing key. Its `kid`, if any, is written to the token's header.
+
     Raises:
         ConfigError: `key` is not a signing key, or PyJWT is not installed.
     """
@@ -158,6 +161,8 @@ class JwtTicketBuilder:
             raise ConfigError("build() takes a peer's id, which has 32 bytes")
         claims = self._claims(peer.hex(), to_timestamp("now", time.time() if now is None else now))
         header = {"typ": self._template.type}
+        if self._key.kid is not None:
+            header["kid"] = self._key.kid
         try:
             payload = canonical_json(claims).encode()
         except ValueError as error:  # the claims object adds one level of nesting

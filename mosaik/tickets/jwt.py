@@ -14,7 +14,7 @@ A token is accepted only if all of the following hold:
 * It has three parts and at most 8 KiB. Its header is strict JSON of at most 1 KiB, without `crit`
   or `b64`.
 * A configured key of the token's `alg` verifies the signature. A key is only ever used with its own
-  algorithm. Every such key is tried, whatever the token's `kid`.
+  algorithm. If the token has a `kid`, keys with a different `kid` are skipped.
 * `sub` is the id of the presenting peer, in lower-case hexadecimal.
 * `exp` is in the future, and `nbf`, if present, is not.
 * `iss`, `sub` and `jti` are strings, and `aud` is a string or a list of strings. `exp`, `nbf` and
@@ -93,7 +93,7 @@ class Jwt:
         self._keys = keys
         self._set = key_set
         self._policy = policy
-        pinned = sorted((k.algorithm, bytes(k.fingerprint)) for k in keys)
+        pinned = sorted(map(_signature_fields, keys))
         named = [] if key_set is None else [key_set.name]
         fields = (pinned, named, policy.signature_fields())
         self.signature: Final = Digest.hash(_SIGNATURE, JWT_CLASS, msgspec.msgpack.encode(fields))
@@ -275,6 +275,12 @@ class Jwt:
             raise InvalidTicket(
                 f"the token's alg is {quote(header.alg)}, which no configured key uses"
             )
+        if header.kid is not None:
+            keys = [key for key in keys if key.kid in (None, header.kid)]
+            if not keys:
+                raise InvalidTicket(
+                    f"the token's kid is {quote(header.kid)}, which no configured key has"
+                )
         if not any(verify_token(token, key.algorithm, key.material) for key in keys):
             raise InvalidTicket("no configured key verifies the token's signature")
 
@@ -292,6 +298,13 @@ class Jwt:
     def __repr__(self) -> str:
         parts = map(repr, self._keys if self._set is None else (*self._keys, self._set))
         return f"Jwt({', '.join((*parts, *self._policy.describe()))})"
+
+
+def _signature_fields(key: VerifyingKey) -> tuple[str | bytes, ...]:
+    # The kid decides which tokens a key is tried on. A key without one adds no field, because that
+    # would change the ids of the groups that 0.9.0 created.
+    fields = (key.algorithm, bytes(key.fingerprint))
+    return fields if key.kid is None else (*fields, key.kid)
 
 
 def check_text(name: str, value: Any) -> str:

@@ -1,6 +1,6 @@
 """Adapter for PyJWT, an optional dependency that is imported on first use.
 
-mosaik uses PyJWT for signatures (RFC 7515) only. It validates claims
+mosaik uses PyJWT for signatures (RFC 7515) and JSON Web Keys (RFC 7517) only. It validates claims
 itself, because PyJWT reads the wall clock and mosaik validates against the node's clock.
 """
 
@@ -26,18 +26,15 @@ def require_pyjwt() -> None:
     from importlib import metadata
 
     install = "run: pip install 'mosaik-raft[jwt]'"
+    subject = "JSON Web Tokens and JSON Web Keys"
     try:
         version = metadata.version("pyjwt")
     except metadata.PackageNotFoundError:
-        raise ConfigError(
-            f"JSON Web Tokens need PyJWT, which is not installed; {install}"
-        ) from None
+        raise ConfigError(f"{subject} need PyJWT, which is not installed; {install}") from None
     numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
     if numbers < _MIN_VERSION:
         minimum = ".".join(map(str, _MIN_VERSION))
-        raise ConfigError(
-            f"JSON Web Tokens need PyJWT {minimum} or newer, not {version}; {install}"
-        )
+        raise ConfigError(f"{subject} need PyJWT {minimum} or newer, not {version}; {install}")
 
 
 @cache
@@ -71,3 +68,20 @@ def sign_token(payload: bytes, algorithm: str, material: Any, header: dict[str, 
         return jws.encode(payload, material, algorithm=algorithm, headers=header)
     except PyJWTError as error:
         raise ConfigError(f"the {algorithm} key cannot sign: {error}") from error
+
+
+def decode_jwk(members: dict[str, Any], algorithm: str, problem: str) -> Any:
+    """Return the key material in a JWK, or raise `problem`: PyJWT's messages can contain the secret."""
+    require_pyjwt()
+    from jwt import PyJWK, PyJWTError
+
+    try:
+        return PyJWK(members, algorithm).key
+    except (PyJWTError, KeyError, TypeError, ValueError):  # PyJWT does not wrap all of its errors
+        raise ConfigError(problem) from None
+
+
+def encode_jwk(material: Any, algorithm: str) -> dict[str, str]:
+    """Return the JWK members that describe the key material."""
+    require_pyjwt()
+    return _jws(algorithm).get_algorithm_by_name(algorithm).to_jwk(material, as_dict=True)

@@ -26,11 +26,14 @@ def run_cli(capsys: Capsys, *arguments: str, status: int = 0) -> str:
     return out if status == 0 else out + err
 
 
-@pytest.mark.parametrize("kind", ["eddsa", "es256", "es384", "es512"])
+@pytest.mark.parametrize("kind", ["eddsa", "es256", "es384", "es512", "hs256", "hs384", "hs512"])
 def test_issued_ticket_can_be_verified(kind: str, tmp_path: Path, capsys: Capsys) -> None:
     signing, public = str(tmp_path / "signing"), str(tmp_path / "public")
-    run_cli(capsys, "key", "generate", signing, "--kind", kind, "--public", public)
+    symmetric = kind.startswith("hs")
+    more = [] if symmetric else ["--public", public]
+    run_cli(capsys, "key", "generate", signing, "--kind", kind, *more)
     assert (tmp_path / "signing").stat().st_mode & 0o777 == 0o600
+    verifying = signing if symmetric else public
     token = run_cli(
         capsys, "ticket", "issue", "--key", signing, "--peer", PEER, "--issuer", "me",
         "--expires-in", "6h", "--claim", "role=reader", "--claim", "level=3",
@@ -38,7 +41,7 @@ def test_issued_ticket_can_be_verified(kind: str, tmp_path: Path, capsys: Capsys
     shown = jwt.decode(token, options={"verify_signature": False})
     assert (shown["iss"], shown["sub"], shown["role"], shown["level"]) == ("me", PEER, "reader", 3)
     assert shown["exp"] - shown["iat"] == 6 * 3600
-    validator = Jwt.with_key(load_verifying_key(public)).allow_issuer("me")
+    validator = Jwt.with_key(load_verifying_key(verifying)).allow_issuer("me")
 
     def validate(peer: str) -> float:
         peer_id = PeerId.from_bytes(bytes.fromhex(peer))
@@ -70,7 +73,7 @@ def test_key_show_omits_secret(tmp_path: Path, capsys: Capsys) -> None:
 
 def test_world_readable_secret_key_is_refused(tmp_path: Path, capsys: Capsys) -> None:
     signing = tmp_path / "signing"
-    run_cli(capsys, "key", "generate", str(signing), "--kind", "es256")
+    run_cli(capsys, "key", "generate", str(signing), "--kind", "hs256")
     signing.chmod(0o644)
     out = run_cli(capsys, "ticket", "issue", "--key", str(signing), "--peer", PEER, status=1)
     assert "chmod 600" in out

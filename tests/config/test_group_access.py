@@ -24,10 +24,11 @@ secret_kinds = pytest.mark.parametrize(
     ("write", "read"),
     [
         (GroupKey.generate().write_file, GroupKey.from_file),
+        (EdDsaSigningKey.random().write_file, EdDsaSigningKey.from_file),
         (EdDsaSigningKey.random().write_file, load_signing_key),
         (lambda path: write_key_file(path, SecretKey.generate()), read_key_file),  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]
     ],
-    ids=["group", "ticket", "node"],
+    ids=["group", "ticket", "any ticket", "node"],
 )
 
 

@@ -373,6 +373,7 @@ def written_keys() -> Iterator[bytes]:
     yield GroupKey.from_secret(bytes(32)).reveal().encode()
     for key in (forge.ES, forge.ED, forge.ES.verifying_key(), forge.ED.verifying_key()):
         yield key.to_pem().encode()
+    yield b'{"kty":"oct","alg":"HS256","k":"ZGRkZGRkZGRkZGRkZGRkZGRkZGRkZGRkZGRkZGRkZGQ"}'
 
 
 URLS: Final = (

@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 
 import pytest
 from cryptography.hazmat.primitives import serialization
-from jwt.algorithms import ECAlgorithm
 
 from mosaik.errors import InvalidTicket
 from mosaik.tickets import Hs256, Hs512, Jwt, strict_json, token
 from mosaik.tickets import jwt as module
 from mosaik.tickets.policy import ClaimsPolicy
+from mosaik.tickets.pyjwt import verify_token
 from tests.tickets.forge import ED, ES, HS, NOW, OTHER, b64, claims, forged, mac, signature
 
 Plant = Callable[[pytest.MonkeyPatch], object]
@@ -81,7 +81,7 @@ PUBLIC = {
     "DER": ES.verifying_key().material.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     ),
-    "JWK": ECAlgorithm.to_jwk(ES.verifying_key().material).encode(),
+    "JWK": json.dumps(ES.verifying_key().to_jwk()).encode(),
 }
 ASYMMETRIC = Jwt.with_key(ES.verifying_key()).add_key(ED.verifying_key())
 
@@ -125,6 +125,15 @@ def swapped(algorithm: str) -> bytes:
 def ignore_headers(*names: str) -> Plant:
     left = tuple(name for name in ("crit", "b64") if name not in names)
     return replaced(token, "_REFUSED", left)
+
+
+def ignore_kid(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: try a key on a token that has a different `kid`."""
+
+    def verified(self: Jwt, header: token.JwtHeader, data: bytes) -> None:
+        assert verify_token(data, self.keys[0].algorithm, self.keys[0].material)
+
+    monkeypatch.setattr(Jwt, "_verify", verified)
 
 
 def lax_base64(text: bytes) -> bytes:
@@ -187,6 +196,12 @@ ENVELOPES = {
         forged(HS, header='{"alg":"none","alg":"HS256"}'),
         "twice",
         replaced(strict_json, "_unique", dict),
+    ),
+    "a kid that names another key": Attack(
+        forged(HS, kid="new"),
+        "kid is 'new', which no configured key has",
+        ignore_kid,
+        Jwt.with_key(Hs256(HS.reveal(), kid="old")),
     ),
     "padding after the signature": Attack(
         GOOD + b"=", "not base64url", replaced(token, "decode_base64url", lax_base64)

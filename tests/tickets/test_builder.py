@@ -54,7 +54,7 @@ def test_built_ticket_is_accepted_only_for_its_peer(key: Any) -> None:
 
 
 def test_builder_can_satisfy_every_validator_rule() -> None:
-    key = Es256SigningKey.random()
+    key = Es256SigningKey.random(kid="2031-a")
     builder = (
         JwtTicketBuilder(key)
         .issuer("me")
@@ -68,7 +68,7 @@ def test_builder_can_satisfy_every_validator_rule() -> None:
         .claim("role", {"b": 1, "a": [None, "é"]})
     )
     header, claims = parts(builder.build(PEER, NOW))
-    assert header == {"alg": "ES256", "typ": "ticket+jwt"}
+    assert header == {"alg": "ES256", "typ": "ticket+jwt", "kid": "2031-a"}
     assert claims == {
         "iss": "me",
         "aud": "you",

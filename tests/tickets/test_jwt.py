@@ -265,8 +265,18 @@ def test_leeway_extends_validity_at_both_ends() -> None:
 # -- kid -------------------------------------------------------------------------------------------
 
 
-def test_every_key_is_tried_whatever_the_kid() -> None:
-    assert accepted(Jwt.with_key(Hs256.random()).add_key(HS), forged(HS, kid="other"))
+def test_kid_skips_keys_with_different_kid() -> None:
+    named, other = Hs256(HS.reveal(), kid="a"), Hs256.random(kid="b")
+    validator = Jwt.with_key(named).add_key(other)
+    for kid in ("a", None):
+        token = forged(HS) if kid is None else forged(HS, kid=kid)
+        assert accepted(validator, token)
+    with pytest.raises(InvalidTicket, match="no configured key verifies"):
+        validator.validate(forged(HS, kid="b"), entry(), NOW)
+    with pytest.raises(InvalidTicket, match="kid is 'c', which no configured key has"):
+        validator.validate(forged(HS, kid="c"), entry(), NOW)
+    assert accepted(PLAIN, forged(HS, kid="c")), "a key without a kid is always tried"
+    assert accepted(PLAIN.add_key(other), forged(HS, kid="b")), "even if another key has that kid"
 
 
 # -- configuration ---------------------------------------------------------------------------------

@@ -48,6 +48,8 @@ def test_missing_or_old_pyjwt_error_names_the_extra(
         Jwt.with_key,
         JwtTicketBuilder,
         lambda key: Jwt.key_set("a", key),
+        Hs256.to_jwk,
+        lambda key: Hs256.jwk({"kty": "oct", "k": "AQ" * 21 + "A"}),
     ]
     for use in uses:
         with pytest.raises(ConfigError, match=r"pip install 'mosaik-raft\[jwt\]'"):

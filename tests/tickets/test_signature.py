@@ -17,6 +17,8 @@ PLAIN = Jwt.with_key(HS)
 
 KEYS = {
     "hs": HS,
+    "hs named": Hs256(HS.reveal(), kid="a"),
+    "hs with another kid": Hs256(HS.reveal(), kid="b"),
     "es": ES.verifying_key(),
     "ed": ED.verifying_key(),
     # The bytes of a public key, used as an HMAC secret.
@@ -134,6 +136,7 @@ COLLIDING: dict[str, tuple[Jwt, Jwt]] = {
     "a fraction of a second": (PLAIN.max_age(1.5), PLAIN.max_age(1)),
     "a set, and its keys": (Jwt.key_set("a", HS), PLAIN),
     "a set, and a set of another name": (Jwt.key_set("a", HS), Jwt.key_set("b", HS)),
+    "a key with and without a kid": (PLAIN, Jwt.with_key(Hs256(HS.reveal(), kid="a"))),
     "32 bytes as a secret, and as a public key": (
         Jwt.with_key(KEYS["hs of ed"]),
         Jwt.with_key(KEYS["ed"]),

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
@@ -23,6 +24,8 @@ from mosaik.tickets.keys.base import (
     Key,
     SigningKey,
     VerifyingKey,
+    parse_jwk,
+    parse_key_file,
     parse_pem,
 )
 
@@ -46,11 +49,13 @@ class HsKey(VerifyingKey, SigningKey):
     """
 
     __slots__ = ()
+    kty = "oct"
     _form = "a secret"
+    _invalid_jwk = "'k' of the JWK is missing or is not base64url"
 
     @classmethod
-    def random(cls) -> Self:
-        return cls(os.urandom(cls._size))
+    def random(cls, *, kid: str | None = None) -> Self:
+        return cls(os.urandom(cls._size), kid=kid)
 
     def verifying_key(self) -> Self:
         """Return this key, which also verifies."""
@@ -58,13 +63,18 @@ class HsKey(VerifyingKey, SigningKey):
 
     def to_pem(self) -> NoReturn:
         """Raise `ConfigError`, because HMAC keys have no PEM form."""
-        raise ConfigError(
-            f"{type(self).__name__} has no PEM form; store reveal().hex(), and load it with hex()"
-        )
+        raise ConfigError(f"{type(self).__name__} has no PEM form; store it as a JWK")
 
     @classmethod
     def _decode(cls, raw: bytes) -> bytes:
         return raw
+
+    @classmethod
+    def _raw_from_pem(cls, text: str | bytes) -> NoReturn:
+        raise ConfigError(
+            f"{cls.__name__} has no PEM form; store it as a JWK: "
+            f'{{"kty": "oct", "alg": "{cls.algorithm}", "k": the secret in base64url}}'
+        )
 
     @classmethod
     def _encode(cls, material: bytes) -> bytes:
@@ -105,7 +115,9 @@ class PublicKey(VerifyingKey):
     """The public half of an ECDSA or Ed25519 key pair."""
 
     __slots__ = ()
+    kty = "EC"
     _form = "a compressed SEC1 point"
+    _invalid_jwk = "the JWK's public key is not a point of its curve"
 
     def to_bytes(self) -> bytes:
         """Return the key in raw form."""
@@ -133,7 +145,7 @@ class PublicKey(VerifyingKey):
         return self.to_bytes()
 
     def __reduce__(self) -> Any:
-        return type(self), (self.to_bytes(),)
+        return partial(type(self), kid=self.kid), (self.to_bytes(),)
 
 
 V = TypeVar("V", bound=PublicKey)
@@ -143,18 +155,20 @@ class PrivateKey(SigningKey, Generic[V]):
     """The private half of a key pair whose public half has type `V`."""
 
     __slots__ = ()
+    kty = "EC"
     _form = "a private key"
+    _invalid_jwk = "the JWK is incomplete or malformed, or d does not belong to its public key"
     _verifying_class: type[V]
 
     @classmethod
-    def random(cls) -> Self:
+    def random(cls, *, kid: str | None = None) -> Self:
         curve = CURVES.get(cls.crv)
         material = Ed25519PrivateKey.generate() if curve is None else ec.generate_private_key(curve)
-        return cls(cls._encode(material))
+        return cls(cls._encode(material), kid=kid)
 
     def verifying_key(self) -> V:
-        """Return the public half."""
-        return self._verifying_class(self._fingerprint_input())
+        """Return the public half, with the same `kid`."""
+        return self._verifying_class(self._fingerprint_input(), kid=self.kid)
 
     def to_pem(self) -> str:
         """Return the secret key as unencrypted PKCS 8 PEM."""
@@ -237,6 +251,7 @@ class EdDsa(PublicKey):
 
     __slots__ = ()
     algorithm, crv = "EdDSA", "Ed25519"
+    kty = "OKP"
     _size, _form = 32, "a public key"
 
     @classmethod
@@ -256,14 +271,17 @@ class EdDsaSigningKey(PrivateKey[EdDsa]):
 
     __slots__ = ()
     algorithm, crv = "EdDSA", "Ed25519"
+    kty = "OKP"
     _size = 32
     _verifying_class = EdDsa
 
 
 K = TypeVar("K", bound=Key)
 
-_VERIFYING: Final[Sequence[type[VerifyingKey]]] = (Es256, Es384, Es512, EdDsa)
+_HMAC: Final = (Hs256, Hs384, Hs512)
+_VERIFYING: Final[Sequence[type[VerifyingKey]]] = (*_HMAC, Es256, Es384, Es512, EdDsa)
 _SIGNING: Final[Sequence[type[SigningKey]]] = (
+    *_HMAC,
     Es256SigningKey,
     Es384SigningKey,
     Es512SigningKey,
@@ -272,7 +290,7 @@ _SIGNING: Final[Sequence[type[SigningKey]]] = (
 
 
 def load_verifying_key(path: str | Path, *, allow_group_access: bool | None = None) -> VerifyingKey:
-    """Read a verifying key for ECDSA or Ed25519 from a PEM file. This call blocks.
+    """Read a verifying key of any supported algorithm from a PEM or JWK file. This call blocks.
 
     Args:
         path: The file.
@@ -280,14 +298,15 @@ def load_verifying_key(path: str | Path, *, allow_group_access: bool | None = No
             `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
 
     Raises:
-        ConfigError: The file is unreadable or holds no supported key; other users can modify it;
-            or it holds the private half of a key pair, which a verifying node should not have.
+        ConfigError: The file is unreadable or holds no supported key; other users can read a secret
+            key or modify a public one; or the file holds the private half of a key pair, which a
+            verifying node should not have.
     """
     return _load(path, _VERIFYING, allow_group_access)
 
 
 def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None) -> SigningKey:
-    """Read a signing key for ECDSA or Ed25519 from a PEM file. This call blocks.
+    """Read a signing key of any supported algorithm from a PEM or JWK file. This call blocks.
 
     The arguments are those of `load_verifying_key`.
 
@@ -301,16 +320,21 @@ def load_signing_key(path: str | Path, *, allow_group_access: bool | None = None
 def _load(path: str | Path, classes: Sequence[type[K]], allow_group_access: bool | None) -> K:
     file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
     name = f"the {FILE_KIND} file {path}"
-    _, curve, is_secret = parse_pem(name, file.content)
+    content = file.content.strip()
+    if content.startswith(b"{"):
+        members = parse_jwk(name, content)
+        kind = members.get("alg" if members.get("kty") == "oct" else "crv")
+        is_secret = bool({"k", "d"} & members.keys())
+    else:
+        _, kind, is_secret = parse_pem(name, content)
     if is_secret:  # report an exposed secret even if the key is unusable here
         file.require_private()
     else:
         file.require_trusted()
     for key_class in classes:
-        if curve == key_class.crv:
-            try:
-                return key_class.pem(file.content)
-            except ConfigError as error:
-                raise ConfigError(f"{name}: {error}") from None
-    supported = ", ".join(each.algorithm for each in classes)
-    raise ConfigError(f"{name} holds an unsupported type of key; use {supported}")
+        if kind == (key_class.crv or key_class.algorithm):
+            return parse_key_file(key_class, path, content)
+    raise ConfigError(
+        f"{name} holds an unsupported type of key; use {', '.join(c.algorithm for c in classes)}. "
+        "A JWK must state kty and either crv or, for HMAC, alg"
+    )

@@ -1,32 +1,38 @@
 """Base classes of the keys that sign and verify tickets.
 
 Each key belongs to exactly one algorithm, so a token can never choose how a key is used. A key is
-created from raw bytes, hexadecimal digits or, except for HMAC, PEM.
+created from raw bytes, hexadecimal digits, PEM, a JSON Web Key (JWK) or a file. Reading or writing
+a JWK needs the `jwt` extra.
 
 The input may be a secret, so errors never quote it and are not chained to errors that do.
 """
 
+import json
 import re
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, ClassVar, Final, NoReturn, Self
+from typing import Any, ClassVar, Final, NoReturn, Self, TypeVar
 
 import msgspec
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from mosaik._util.secret_file import write_new_file
+from mosaik._util.secret_file import KeyFile, write_new_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import Digest
+from mosaik.tickets.pyjwt import decode_jwk, encode_jwk
+from mosaik.tickets.strict_json import parse_strict_object
+from mosaik.tickets.token import MAX_KID
 
-#: Maximum size of a PEM text, in bytes.
+#: Maximum size of a PEM or JWK text, in bytes.
 MAX_KEY_TEXT: Final = 16 * 1024
 #: The name of a key file in error messages.
 FILE_KIND: Final = "ticket key"
 _FINGERPRINT: Final = b"mosaik ticket key fingerprint 1"
 _PEM_KEY: Final = re.compile(rb"-----BEGIN [A-Z ]*KEY-----")
-#: The supported ECDSA curves, by their names in RFC 7518.
+#: The supported ECDSA curves, by their names in a JWK.
 CURVES: Final[dict[str | None, ec.EllipticCurve]] = {
     "P-256": ec.SECP256R1(),
     "P-384": ec.SECP384R1(),
@@ -35,47 +41,57 @@ CURVES: Final[dict[str | None, ec.EllipticCurve]] = {
 
 
 class Key(ABC):
-    """A ticket key of one algorithm, created from its raw form of exactly the required size.
+    """A ticket key of one algorithm.
+
+    Args:
+        raw: The key in raw form, of exactly the size that the algorithm requires.
+        kid: The key id (RFC 7515 §4.1.4), 1 to 128 printable characters. A key with an id is not
+            tried on tokens that carry a different id.
 
     Attributes:
         fingerprint: A hash that identifies the key and its algorithm without revealing the key. A
             signing key and its verifying key have the same fingerprint.
+        kid: The key id, or None.
         material: The key as PyJWT accepts it: a `cryptography` key object, or bytes for HMAC.
 
     Raises:
-        ConfigError: `raw` is not a valid key.
+        ConfigError: `raw` is not a valid key, or `kid` is invalid.
     """
 
-    __slots__ = ("fingerprint", "material")
+    __slots__ = ("fingerprint", "kid", "material")
 
     #: The `alg` value in a token's header (RFC 7518 §3.1, RFC 8037 §3.1).
     algorithm: ClassVar[str]
-    #: The curve, as RFC 7518 and RFC 8037 name it. HMAC has none.
+    #: The key type and curve, as named in a JWK.
+    kty: ClassVar[str]
     crv: ClassVar[str | None] = None
     #: Whether the key can sign and must therefore be kept secret.
     is_secret: ClassVar[bool] = False
     #: Size and description of the raw form.
     _size: ClassVar[int]
     _form: ClassVar[str]
+    #: What is wrong with a JWK that PyJWT rejects.
+    _invalid_jwk: ClassVar[str]
 
-    def __init__(self, raw: bytes) -> None:
+    def __init__(self, raw: bytes, *, kid: str | None = None) -> None:
         name = type(self).__name__
         untyped: Any = raw
         if not isinstance(untyped, bytes):
             raise ConfigError(
                 f"{name} takes {self._size} bytes, not {type(raw).__name__}; "
-                "use hex() or pem() for other forms"
+                "use hex(), pem(), jwk() or from_file() for other forms"
             )
         if len(raw) != self._size:
             raise ConfigError(f"{name} takes {self._form} of {self._size} bytes, not {len(raw)}")
         if self.is_secret and not any(raw):
             raise ConfigError(f"{name}: an all-zero key is not secret; use {name}.random()")
+        self.kid: Final = _check_kid(kid)
         self.material: Final[Any] = self._decode(bytes(raw))
         identity = msgspec.msgpack.encode((self.algorithm, self._fingerprint_input()))
         self.fingerprint: Final = Digest.hash(_FINGERPRINT, identity)
 
     @classmethod
-    def hex(cls, text: str) -> Self:
+    def hex(cls, text: str, *, kid: str | None = None) -> Self:
         """Create a key from its raw form in hexadecimal digits.
 
         Raises:
@@ -87,37 +103,88 @@ class Key(ABC):
             raise ConfigError(
                 f"{cls.__name__}.hex takes a string with an even number of hexadecimal digits"
             ) from None
-        return cls(raw)
+        return cls(raw, kid=kid)
 
     @classmethod
-    def pem(cls, text: str | bytes) -> Self:
+    def pem(cls, text: str | bytes, *, kid: str | None = None) -> Self:
         """Create a key from PEM: SubjectPublicKeyInfo to verify, PKCS 8 or SEC 1 to sign.
 
         Raises:
             ConfigError: The text is not PEM, is encrypted, or holds a different type of key.
         """
+        return cls(cls._raw_from_pem(text), kid=kid)
+
+    @classmethod
+    def jwk(cls, value: str | bytes | Mapping[str, Any]) -> Self:
+        """Create a key from a JSON Web Key (RFC 7517), including its `kid`.
+
+        Args:
+            value: The JWK, as JSON text or as a mapping of its members.
+
+        Raises:
+            ConfigError: The JWK is invalid, or has a different type, curve, algorithm or use; or
+                PyJWT is not installed.
+        """
         name = cls.__name__
-        if cls.crv is None:
-            raise ConfigError(f"{name} has no PEM form; use {name}.hex()")
-        material, curve, is_secret = parse_pem(name, text)
-        if curve != cls.crv:
-            raise ConfigError(f"{name}: the PEM key is not on curve {cls.crv}")
-        if is_secret and not cls.is_secret:
-            raise ConfigError(f"{name}: this is a signing key; give nodes only its verifying_key()")
-        if cls.is_secret and not is_secret:
-            raise ConfigError(f"{name}: this is a verifying key, which cannot sign")
-        return cls(cls._encode(material))
+        members = {"alg": cls.algorithm, **parse_jwk(name, value)}
+        for member, expected in (("kty", cls.kty), ("crv", cls.crv), ("alg", cls.algorithm)):
+            if members.get(member) != expected:
+                raise ConfigError(f"{name} takes a JWK whose {member} is {expected}")
+        if cls.crv is not None:
+            cls._require_half(is_secret="d" in members)
+        raw = cls._encode(decode_jwk(members, cls.algorithm, f"{name}: {cls._invalid_jwk}"))
+        try:
+            key = cls(raw, kid=members.get("kid"))
+        except ConfigError as error:
+            raise ConfigError(f"invalid JWK: {error}") from None
+        # PyJWT tolerates padding and skips foreign characters. A round trip detects both.
+        for member, expected in key.to_jwk().items():
+            if members.get(member, expected) != expected:
+                raise ConfigError(f"{name}: {member!r} of the JWK is not canonical base64url")
+        return key
+
+    @classmethod
+    def from_file(cls, path: str | Path, *, allow_group_access: bool | None = None) -> Self:
+        """Read a key from a PEM or JWK file. This call blocks.
+
+        Args:
+            path: The file.
+            allow_group_access: Accept a file that its group can access. None takes the value from
+                `MOSAIK_NETWORK__ALLOW_GROUP_ACCESS`.
+
+        Raises:
+            ConfigError: The file is unreadable or holds a different type of key; or other users can
+                read a secret key or modify a public one.
+        """
+        file = KeyFile(path, FILE_KIND, limit=MAX_KEY_TEXT, allow_group_access=allow_group_access)
+        if cls.is_secret:
+            file.require_private()
+        else:
+            file.require_trusted()
+        return parse_key_file(cls, path, file.content)
 
     def write_file(self, path: str | Path) -> None:
-        """Write the key to a new PEM file, for `load_verifying_key` or `load_signing_key`. This call blocks.
+        """Write the key to a new file that `from_file` can read. This call blocks.
 
+        The format is PEM, or JWK for the keys that PEM cannot hold: HMAC keys and keys with a `kid`.
         The file's mode is 0600 for a secret key and 0644 for a public key.
 
         Raises:
-            ConfigError: The file exists or cannot be created, or this is an HMAC key.
+            ConfigError: The file exists or cannot be created, or a JWK needs PyJWT and it is missing.
         """
-        text = self.to_pem()
+        is_pem = self.crv is not None and self.kid is None
+        text = self.to_pem() if is_pem else json.dumps(self.to_jwk(), indent=2) + "\n"
         write_new_file(path, FILE_KIND, text.encode(), mode=0o600 if self.is_secret else 0o644)
+
+    def to_jwk(self) -> dict[str, str]:
+        """Return the members of the key's JWK. For a signing key they include the secret.
+
+        Raises:
+            ConfigError: PyJWT is not installed.
+        """
+        head = {"kty": self.kty, "alg": self.algorithm, "crv": self.crv, "kid": self.kid}
+        present = {member: value for member, value in head.items() if value is not None}
+        return present | encode_jwk(self.material, self.algorithm)
 
     @abstractmethod
     def to_pem(self) -> str:
@@ -127,6 +194,24 @@ class Key(ABC):
     @abstractmethod
     def _decode(cls, raw: bytes) -> Any:
         """Convert a raw form of the right size to key material, or raise `ConfigError`."""
+
+    @classmethod
+    def _raw_from_pem(cls, text: str | bytes) -> bytes:
+        material, curve, is_secret = parse_pem(cls.__name__, text)
+        if curve != cls.crv:
+            raise ConfigError(f"{cls.__name__}: the PEM key is not on curve {cls.crv}")
+        cls._require_half(is_secret=is_secret)
+        return cls._encode(material)
+
+    @classmethod
+    def _require_half(cls, *, is_secret: bool) -> None:
+        """Refuse the wrong half of a key pair."""
+        if is_secret and not cls.is_secret:
+            raise ConfigError(
+                f"{cls.__name__}: this is a signing key; give nodes only its verifying_key()"
+            )
+        if cls.is_secret and not is_secret:
+            raise ConfigError(f"{cls.__name__}: this is a verifying key, which cannot sign")
 
     @classmethod
     @abstractmethod
@@ -141,14 +226,15 @@ class Key(ABC):
         return (
             isinstance(other, Key)
             and type(self) is type(other)
-            and self.fingerprint == other.fingerprint
+            and (self.fingerprint, self.kid) == (other.fingerprint, other.kid)
         )
 
     def __hash__(self) -> int:
-        return hash(self.fingerprint)
+        return hash((self.fingerprint, self.kid))
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}(fingerprint={self.fingerprint.short})"
+        kid = "" if self.kid is None else f", kid={self.kid!r}"
+        return f"{type(self).__name__}(fingerprint={self.fingerprint.short}{kid})"
 
 
 class VerifyingKey(Key):
@@ -166,7 +252,7 @@ class SigningKey(Key):
 
     @classmethod
     @abstractmethod
-    def random(cls) -> Self:
+    def random(cls, *, kid: str | None = None) -> Self:
         """Generate a key from the operating system's random source."""
 
     def reveal(self) -> bytes:
@@ -185,17 +271,31 @@ class SigningKey(Key):
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
-            f"{type(self).__name__} is secret and is not pickled; use write_file() or reveal()"
+            f"{type(self).__name__} is secret and is not pickled; use write_file() and from_file()"
         )
+
+
+K = TypeVar("K", bound=Key)
+
+
+def parse_key_file(key_class: type[K], path: str | Path, content: bytes) -> K:
+    """Create a key from the content of a PEM or JWK file. `path` is used in errors only."""
+    content = content.strip()
+    try:
+        return key_class.jwk(content) if content.startswith(b"{") else key_class.pem(content)
+    except ConfigError as error:
+        raise ConfigError(f"the {FILE_KIND} file {path}: {error}") from None
+
+
+def _check_kid(kid: object) -> str | None:
+    if kid is None or (isinstance(kid, str) and 1 <= len(kid) <= MAX_KID and kid.isprintable()):
+        return kid
+    raise ConfigError(f"a key's kid must be 1 to {MAX_KID} printable characters")
 
 
 def parse_pem(name: str, text: object) -> tuple[Any, str | None, bool]:
     """Return the one key in a PEM text, its curve if that is supported, and whether it is secret."""
-    raw = text.encode(errors="replace") if isinstance(text, str) else text
-    if not isinstance(raw, bytes):
-        raise ConfigError(f"{name}: expected a PEM text, not {type(text).__name__}")
-    if len(raw) > MAX_KEY_TEXT:
-        raise ConfigError(f"{name}: a PEM text has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
+    raw = _to_bytes(name, "PEM text", text)
     if len(_PEM_KEY.findall(raw)) > 1:  # `cryptography` would silently use the first
         raise ConfigError(f"{name}: the PEM text holds several keys; put each in its own file")
     is_secret = b"PRIVATE KEY-----" in raw
@@ -220,3 +320,29 @@ def _curve_name(material: object) -> str | None:
         return next((crv for crv, each in CURVES.items() if each.name == material.curve.name), None)
     is_ed25519 = isinstance(material, ed25519.Ed25519PublicKey | ed25519.Ed25519PrivateKey)
     return "Ed25519" if is_ed25519 else None
+
+
+def parse_jwk(name: str, value: str | bytes | Mapping[str, Any]) -> dict[str, Any]:
+    """Return the members of a JSON Web Key (RFC 7517). `name` prefixes error messages."""
+    if isinstance(value, Mapping):
+        members = dict(value)
+    else:
+        raw = _to_bytes(name, "JWK", value)
+        try:
+            members = parse_strict_object(raw)
+        except ValueError as error:
+            raise ConfigError(f"{name}: invalid JWK: {error}") from None
+    if "keys" in members:
+        raise ConfigError(f"{name}: this is a JWK set; pass one of its keys")
+    if members.get("use", "sig") != "sig":
+        raise ConfigError(f"{name}: the JWK is not a signature key; its use must be sig")
+    return members
+
+
+def _to_bytes(name: str, form: str, text: object) -> bytes:
+    raw = text.encode(errors="replace") if isinstance(text, str) else text
+    if not isinstance(raw, bytes):
+        raise ConfigError(f"{name}: expected a {form}, not {type(text).__name__}")
+    if len(raw) > MAX_KEY_TEXT:
+        raise ConfigError(f"{name}: a {form} has at most {MAX_KEY_TEXT} bytes, not {len(raw)}")
+    return raw

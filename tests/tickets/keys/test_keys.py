@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import json
 import pickle
 from typing import Any
 from unittest.mock import Mock
@@ -63,10 +64,10 @@ def signing_of(kind: Any) -> Any:
     return SIGNING[VERIFYING.index(kind)]
 
 
-def random_key(kind: Any) -> Any:
+def random_key(kind: Any, kid: str | None = None) -> Any:
     if kind in VERIFYING:
-        return signing_of(kind).random().verifying_key()
-    return kind.random()
+        return signing_of(kind).random(kid=kid).verifying_key()
+    return kind.random(kid=kid)
 
 
 def raw_of(key: Any) -> bytes:
@@ -79,27 +80,32 @@ def raw_of(key: Any) -> bytes:
 
 @pytest.mark.parametrize("kind", SIZES)
 def test_key_round_trips_through_every_format(kind: Any) -> None:
-    key = random_key(kind)
-    raw = raw_of(key)
-    assert len(raw) == SIZES[kind]
-    decoded = [
-        kind(raw),
-        kind.hex(raw.hex()),
-        kind.hex(f" {raw.hex().upper()}\n"),
-    ]
-    if kind not in SYMMETRIC:
-        decoded += [kind.pem(key.to_pem()), kind.pem(key.to_pem().encode())]
-    assert all(one == key and hash(one) == hash(key) for one in decoded)
-    assert {one.fingerprint for one in decoded} == {key.fingerprint}
-    assert key != random_key(kind)
+    for kid in (None, "2031-a"):
+        key = random_key(kind, kid)
+        raw = raw_of(key)
+        assert len(raw) == SIZES[kind]
+        decoded = [
+            kind(raw, kid=kid),
+            kind.hex(raw.hex(), kid=kid),
+            kind.hex(f" {raw.hex().upper()}\n", kid=kid),
+            kind.jwk(key.to_jwk()),
+            kind.jwk(json.dumps(key.to_jwk())),
+            kind.jwk(json.dumps(key.to_jwk()).encode()),
+        ]
+        if kind not in SYMMETRIC:
+            decoded += [kind.pem(key.to_pem(), kid=kid), kind.pem(key.to_pem().encode(), kid=kid)]
+        assert all(one == key and hash(one) == hash(key) for one in decoded)
+        assert {one.fingerprint for one in decoded} == {key.fingerprint}
+        assert key != random_key(kind, kid)
 
 
 @pytest.mark.parametrize("kind", SIGNING)
 def test_key_pair_shares_one_fingerprint(kind: Any) -> None:
-    key = kind.random()
+    key = kind.random(kid="k")
     public = key.verifying_key()
     assert isinstance(public, public_of(kind))
     assert public.fingerprint == key.fingerprint
+    assert public.kid == key.kid == "k"
     assert public != key
     assert public.algorithm == key.algorithm
     assert public == key.verifying_key()
@@ -265,6 +271,15 @@ def test_eddsa_key_accepts_generated_public_keys() -> None:
         assert EdDsa(public.public_bytes_raw()).to_bytes() == public.public_bytes_raw()
 
 
+@pytest.mark.parametrize("kid", ["", "x" * 129, 5, b"kid", "new\nline", "\ud800"])
+def test_key_rejects_invalid_kid(kid: Any) -> None:
+    for kind in (Hs256, Es256SigningKey, EdDsaSigningKey):
+        with pytest.raises(ConfigError, match="kid"):
+            kind.random(kid=kid)
+    with pytest.raises(ConfigError, match="kid"):
+        Hs256.jwk({**Hs256.random().to_jwk(), "kid": kid})
+
+
 # -- PEM -------------------------------------------------------------------------------------------
 
 
@@ -343,10 +358,84 @@ def test_pem_accepts_sec1_private_key() -> None:
 @pytest.mark.parametrize("kind", SYMMETRIC)
 def test_hmac_key_has_no_pem_form(kind: Any) -> None:
     key = kind.random()
-    with pytest.raises(ConfigError, match=r"hex\(\)"):
+    with pytest.raises(ConfigError, match="JWK"):
         key.to_pem()
-    with pytest.raises(ConfigError, match="no PEM form"):
+    with pytest.raises(ConfigError, match=kind.algorithm):
         kind.pem(random_key(Es256).to_pem())
+
+
+# -- JWK -------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", SIZES)
+def test_jwk_rejects_wrong_type_or_malformed_json(kind: Any) -> None:
+    good = random_key(kind).to_jwk()
+    wrongs: list[Any] = [
+        *({**good, "kty": "RSA"}, {**good, "kty": None}, {**good, "alg": "none"}),
+        *({**good, "crv": "secp256k1"}, {**good, "use": "enc"}, {**good, "kid": 5}),
+        *({"keys": [good]}, {}, [], "", "[]", "{", None, 5, b"\xff", "\ud800"),
+        json.dumps(good)[:-1] + ', "kty": "EC"}',
+        json.dumps({**good, "x5c": "x" * 20_000}),
+    ]
+    for wrong in wrongs:
+        with pytest.raises(ConfigError, match=r"JWK|jwk|kid"):
+            kind.jwk(wrong)
+    for other in SIZES:
+        if other is not kind:
+            with pytest.raises(ConfigError):
+                other.jwk(good)
+
+
+@pytest.mark.parametrize("kind", SIZES)
+def test_jwk_rejects_corrupt_or_missing_members(kind: Any) -> None:
+    good = random_key(kind).to_jwk()
+    members = {"k", "x", "y", "d"} & good.keys()
+    for name in members:
+        raw = b64(b"\1" * 10).decode()
+        for wrong in (None, 5, "", "!", good[name] + "=", good[name][:-1], raw, good[name] + "AA"):
+            with pytest.raises(ConfigError, match="JWK"):
+                kind.jwk({**good, name: wrong})
+        with pytest.raises(ConfigError, match=r"JWK|cannot sign"):
+            kind.jwk({each: value for each, value in good.items() if each != name})
+
+
+@pytest.mark.parametrize("kind", CURVES)
+def test_jwk_rejects_point_off_the_curve(kind: Any) -> None:
+    good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
+    with pytest.raises(ConfigError, match="not a point of its curve"):
+        kind.jwk({**good, "y": other["y"]})
+
+
+@pytest.mark.parametrize("kind", SIGNING)
+def test_jwk_rejects_mismatched_or_wrong_half(kind: Any) -> None:
+    good, other = random_key(kind).to_jwk(), random_key(kind).to_jwk()
+    with pytest.raises(ConfigError, match="does not belong"):
+        kind.jwk({**good, "d": other["d"]})
+    with pytest.raises(ConfigError, match="cannot sign"):
+        kind.jwk({name: value for name, value in good.items() if name != "d"})
+    with pytest.raises(ConfigError, match="signing key"):
+        public_of(kind).jwk(good)
+
+
+def test_jwk_accepts_rfc_examples() -> None:
+    """RFC 7515 A.1 and A.3, RFC 8037 A.1 and A.2."""
+    es = {
+        "kty": "EC",
+        "crv": "P-256",
+        "d": "jpsQnnGQmL-YBIffH1136cspYG6-0iY7X1fCE9-E9LI",
+        "x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
+        "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0",
+    }
+    ed = {
+        "kty": "OKP",
+        "crv": "Ed25519",
+        "d": "nWGxne_9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A",
+        "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",
+    }
+    assert Es256SigningKey.jwk(es).to_jwk() == {**es, "alg": "ES256"}
+    assert EdDsaSigningKey.jwk(ed).to_jwk() == {**ed, "alg": "EdDSA"}
+    public = {name: value for name, value in ed.items() if name != "d"}
+    assert EdDsa.jwk(public).to_jwk() == {**public, "alg": "EdDSA"}
 
 
 # -- secrets ---------------------------------------------------------------------------------------
@@ -374,18 +463,25 @@ def test_secret_key_is_hidden_from_repr_and_pickle(kind: Any) -> None:
 
 @pytest.mark.parametrize("kind", VERIFYING)
 def test_public_key_can_be_pickled(kind: Any) -> None:
-    key = random_key(kind)
+    key = random_key(kind, "name")
     assert pickle.loads(pickle.dumps(key)) == key
     assert copy.deepcopy(key) == key
+    assert key.kid in repr(key)
 
 
 @pytest.mark.parametrize("kind", [*SYMMETRIC, *SIGNING])
 def test_key_errors_do_not_contain_the_secret(kind: Any) -> None:
-    key = random_key(kind)
+    good = random_key(kind).to_jwk()
+    name = "k" if kind in SYMMETRIC else "d"
+    secret = good[name]
+    key = kind.jwk(good)
     raw = raw_of(key)
     pem = Es256SigningKey.random().to_pem() if kind in SYMMETRIC else key.to_pem()
     attempts: list[Any] = [
         lambda: kind.pem(pem[:-40]),
+        lambda: kind.jwk({**good, name: secret + "!"}),
+        lambda: kind.jwk(json.dumps(good)[:-1]),
+        lambda: kind.jwk({**good, "alg": "none"}),
         lambda: kind.hex(raw.hex() + "x"),
         lambda: kind(raw + b"x"),
     ]
@@ -396,5 +492,5 @@ def test_key_errors_do_not_contain_the_secret(kind: Any) -> None:
         while (link := chain[-1].__cause__) is not None:
             chain.append(link)
         for one in chain:
-            for secret in (raw.hex(), repr(raw), pem.splitlines()[1]):
-                assert secret[2:20] not in f"{one!r} {vars(one)}"
+            for form in (secret, raw.hex(), repr(raw), pem.splitlines()[1]):
+                assert form[2:20] not in f"{one!r} {vars(one)}"

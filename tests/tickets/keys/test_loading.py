@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import stat
 from pathlib import Path
 
@@ -10,7 +11,11 @@ import pytest
 from mosaik.errors import ConfigError
 from mosaik.tickets import (
     EdDsaSigningKey,
+    Es256,
     Es256SigningKey,
+    Es384SigningKey,
+    Hs256,
+    Hs384,
     SigningKey,
     load_signing_key,
     load_verifying_key,
@@ -18,41 +23,48 @@ from mosaik.tickets import (
 from tests.tickets.forge import KEYS
 from tests.tickets.keys.test_keys import OTHER_PEMS
 
-PAIRS = [key for key in KEYS if key.crv]
-NAMES = [key.algorithm for key in PAIRS]
+NAMES = [key.algorithm for key in KEYS]
 
 
-@pytest.mark.parametrize("key", PAIRS, ids=NAMES)
-def test_key_pair_round_trips_through_files(key: SigningKey, tmp_path: Path) -> None:
+@pytest.mark.parametrize("key", KEYS, ids=NAMES)
+@pytest.mark.parametrize("kid", [None, "2031-a"])
+def test_key_pair_round_trips_through_files(
+    key: SigningKey, kid: str | None, tmp_path: Path
+) -> None:
+    kind = type(key)
+    key = kind.jwk({**key.to_jwk(), "kid": kid})
     secret, public = tmp_path / "secret", tmp_path / "public"
     key.write_file(secret)
     key.verifying_key().write_file(public)
     assert stat.S_IMODE(secret.stat().st_mode) == 0o600
-    assert load_signing_key(secret) == key
-    assert load_verifying_key(public) == key.verifying_key()
-    assert stat.S_IMODE(public.stat().st_mode) == 0o644
-    assert secret.read_text().startswith("-----BEGIN PRIVATE KEY-----")
+    assert kind.from_file(secret) == load_signing_key(secret) == key
+    decoded = load_verifying_key(public)
+    assert decoded == key.verifying_key() == type(decoded).from_file(public)
+    assert decoded.kid == kid
+    hmac = isinstance(key, Hs256 | Hs384) or key.algorithm == "HS512"
+    assert stat.S_IMODE(public.stat().st_mode) == (0o600 if hmac else 0o644)
+    assert secret.read_text().startswith("{" if kid or hmac else "-----BEGIN PRIVATE KEY-----")
     with pytest.raises(ConfigError, match="never overwritten"):
         key.write_file(secret)
 
 
-@pytest.mark.parametrize("key", PAIRS, ids=NAMES)
+@pytest.mark.parametrize("key", KEYS, ids=NAMES)
 def test_secret_key_readable_by_others_is_refused(key: SigningKey, tmp_path: Path) -> None:
     path = tmp_path / "key"
+    kind = type(key)
     key.write_file(path)
     for mode in (0o640, 0o604, 0o644):
         path.chmod(mode)
-        for read in (load_signing_key, load_verifying_key):
+        for read in (kind.from_file, load_signing_key, load_verifying_key):
             with pytest.raises(ConfigError, match=f"chmod 600 {path}"):
                 read(path)
 
 
 def test_world_readable_public_key_is_accepted(tmp_path: Path) -> None:
     path = tmp_path / "key"
-    key = Es256SigningKey.random().verifying_key()
-    key.write_file(path)
+    Es256SigningKey.random().verifying_key().write_file(path)
     path.chmod(0o444)
-    assert load_verifying_key(path) == key
+    assert load_verifying_key(path) == Es256.from_file(path)
 
 
 def test_public_key_writable_by_others_is_refused(tmp_path: Path) -> None:
@@ -60,8 +72,9 @@ def test_public_key_writable_by_others_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "key"
     Es256SigningKey.random().verifying_key().write_file(path)
     path.chmod(0o666)
-    with pytest.raises(ConfigError, match=f"chmod go-w {path}"):
-        load_verifying_key(path)
+    for load in (load_verifying_key, Es256.from_file):
+        with pytest.raises(ConfigError, match=f"chmod go-w {path}"):
+            load(path)
 
 
 def test_loading_wrong_half_names_file_and_problem(tmp_path: Path) -> None:
@@ -75,12 +88,31 @@ def test_loading_wrong_half_names_file_and_problem(tmp_path: Path) -> None:
         load_signing_key(public)
 
 
+def test_loading_wrong_algorithm_names_expected_one(tmp_path: Path) -> None:
+    path = tmp_path / "key"
+    Es384SigningKey.random().write_file(path)
+    with pytest.raises(ConfigError, match=f"{path}.*not on curve P-256"):
+        Es256SigningKey.from_file(path)
+    Hs384.random().write_file(tmp_path / "hs")
+    with pytest.raises(ConfigError, match="alg is HS256"):
+        Hs256.from_file(tmp_path / "hs")
+
+
 CONTENTS: dict[str, str | bytes] = {
     "nothing": "",
     "words": "a secret",
     "hexadecimal": "00" * 32,
     "noise": b"\xff" * 40,
-    "a JSON Web Key": '{"kty": "oct", "alg": "HS256", "k": "AAAA"}',
+    "a broken JWK": '{"kty": "oct",',
+    "a JWK without a type": "{}",
+    "a JWK with numeric members": '{"kty": 5, "alg": 6}',
+    "a secret without an algorithm": '{"kty": "oct", "k": "AAAA"}',
+    "an unknown algorithm": '{"kty": "oct", "alg": "HS1", "k": "AAAA"}',
+    "an unknown curve": '{"kty": "EC", "crv": "secp256k1", "x": "AA", "y": "AA"}',
+    "a JWK with a curve's algorithm": '{"kty": "EC", "crv": "ES256", "x": "AA", "y": "AA"}',
+    "a long curve": json.dumps({"kty": "EC" * 1000, "crv": "x" * 1000}),
+    "a set": '{"keys": []}',
+    "a duplicate kty": '{"kty": "oct", "kty": "EC"}',
     "a certificate": "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
     "an oversized file": "x" * 20_000,
     **OTHER_PEMS,
@@ -93,7 +125,7 @@ def test_invalid_key_file_error_names_path(name: str, tmp_path: Path) -> None:
     content = CONTENTS[name]
     path.touch(0o600)
     path.write_bytes(content if isinstance(content, bytes) else content.encode())
-    for load in (load_verifying_key, load_signing_key):
+    for load in (load_verifying_key, load_signing_key, Es256.from_file, Hs256.from_file):
         with pytest.raises(ConfigError) as error:
             load(path)
         assert str(path) in str(error.value)
@@ -101,7 +133,7 @@ def test_invalid_key_file_error_names_path(name: str, tmp_path: Path) -> None:
 
 
 def test_unreadable_key_file_error_names_cause(tmp_path: Path) -> None:
-    for load in (load_verifying_key, load_signing_key):
+    for load in (load_verifying_key, load_signing_key, Es256.from_file):
         with pytest.raises(ConfigError, match="No such file"):
             load(tmp_path / "nowhere")
         with pytest.raises(ConfigError, match="directory"):
