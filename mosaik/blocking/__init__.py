@@ -10,20 +10,38 @@ thread. Arguments, results and errors are the same. In addition:
   applied.
 * When the interpreter exits, leases are released, and clients and nodes are closed.
 * A call from mosaik's own thread, as from a state machine, raises `ConfigError`.
-
-Streams, and the collections other than `Dict`, have no blocking form. Use them through `Network.run`.
 """
 
 from mosaik.blocking.client import Client
-from mosaik.blocking.collections import CollectionWhen, Dict, DictReader
+from mosaik.blocking.collections import (
+    Cell,
+    CellReader,
+    Collection,
+    CollectionWhen,
+    Dict,
+    DictReader,
+    Once,
+    OnceReader,
+    PriorityQueue,
+    PriorityQueueReader,
+    Set,
+    SetReader,
+    Vec,
+    VecReader,
+)
 from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease, Watch, watch
 from mosaik.blocking.group import Group, When
 from mosaik.blocking.network import Network
+from mosaik.blocking.streams import Consumer, Producer
 
 __all__ = [
     "KV",
+    "Cell",
+    "CellReader",
     "Client",
+    "Collection",
     "CollectionWhen",
+    "Consumer",
     "Election",
     "Group",
     "Lease",
@@ -32,6 +50,15 @@ __all__ = [
     "Dict",
     "DictReader",
     "Network",
+    "Once",
+    "OnceReader",
+    "PriorityQueue",
+    "PriorityQueueReader",
+    "Producer",
+    "Set",
+    "SetReader",
+    "Vec",
+    "VecReader",
     "Watch",
     "When",
     "watch",

@@ -1,7 +1,9 @@
-"""The blocking form of `mosaik.collections.Dict`.
+"""The blocking forms of the handles in `mosaik.collections`.
 
-The writer is also a `MutableMapping`. It overrides the inherited methods that read and then write, so that
-each is one atomic command. `clear` keeps its result, although the abstract class returns None.
+The writers of `Dict`, `Vec` and `Set` are also Python's mutable collections. They override the inherited
+methods that read and then write, so that each is one atomic command or is refused. A new command would change
+the schema that existing logs record. `clear`, `extend` and `discard` keep their results,
+although the abstract classes return None.
 """
 
 # pyright: reportPrivateUsage=false, reportIncompatibleMethodOverride=false
@@ -12,26 +14,34 @@ from collections.abc import (
     Awaitable,
     Callable,
     ItemsView,
+    Iterable,
     Iterator,
     Mapping,
     MutableMapping,
+    MutableSequence,
+    MutableSet,
+    Sequence,
     ValuesView,
 )
+from collections.abc import Set as AbstractSet
 from functools import wraps
 from itertools import chain, islice
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
 
 from mosaik import collections as aio
 from mosaik.blocking.group import Group
-from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, unwrap, waits
+from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, reads, unwrap, waits
 from mosaik.blocking.network import Network
+from mosaik.collections import QueueEntry
 from mosaik.collections.replica import table
 from mosaik.collections.replica.machine import Write
 from mosaik.network import Network as AsyncNetwork
 
 A = TypeVar("A")
+A_co = TypeVar("A_co", bound=aio.Collection[Any], covariant=True)
 T = TypeVar("T")
 U = TypeVar("U")
+P = TypeVar("P")
 K = TypeVar("K")
 V = TypeVar("V")
 Args = ParamSpec("Args")
@@ -51,19 +61,43 @@ def _writes(
     return waits(method)
 
 
-# A writer is also a reader. The keywords keep the overloads apart.
+# A writer is also a reader, and a `OnceReader` a `CellReader`. The keywords keep the overloads apart.
 @overload
 def _opens(*, writer: _Async[Args, aio.Dict[K, V]]) -> _Sync[Args, Dict[K, V]]: ...
 @overload
 def _opens(*, reader: _Async[Args, aio.DictReader[K, V]]) -> _Sync[Args, DictReader[K, V]]: ...
-def _opens(**named: Callable[..., Any]) -> Callable[..., object]:
-    """Return the blocking form of a constructor."""
+@overload
+def _opens(*, writer: _Async[Args, aio.Vec[T]]) -> _Sync[Args, Vec[T]]: ...
+@overload
+def _opens(*, reader: _Async[Args, aio.VecReader[T]]) -> _Sync[Args, VecReader[T]]: ...
+@overload
+def _opens(*, writer: _Async[Args, aio.Set[T]]) -> _Sync[Args, Set[T]]: ...
+@overload
+def _opens(*, reader: _Async[Args, aio.SetReader[T]]) -> _Sync[Args, SetReader[T]]: ...
+@overload
+def _opens(*, writer: _Async[Args, aio.Cell[T]]) -> _Sync[Args, Cell[T]]: ...
+@overload
+def _opens(*, reader: _Async[Args, aio.CellReader[T]]) -> _Sync[Args, CellReader[T]]: ...
+@overload
+def _opens(*, writer: _Async[Args, aio.Once[T]]) -> _Sync[Args, Once[T]]: ...
+@overload
+def _opens(*, once_reader: _Async[Args, aio.OnceReader[T]]) -> _Sync[Args, OnceReader[T]]: ...
+@overload
+def _opens(
+    *, writer: _Async[Args, aio.PriorityQueue[P, K, V]]
+) -> _Sync[Args, PriorityQueue[P, K, V]]: ...
+@overload
+def _opens(
+    *, reader: _Async[Args, aio.PriorityQueueReader[P, K, V]]
+) -> _Sync[Args, PriorityQueueReader[P, K, V]]: ...
+def _opens(**named: Callable[..., object]) -> Callable[..., object]:
+    """Return the blocking form of a constructor. It returns the handle that has the same name."""
     (create,) = named.values()
 
     @wraps(create)
     def blocking(network: Network, *args: Any, **kwargs: Any) -> object:
         opened = read(network, lambda node: create(node, *args, **kwargs))
-        return Dict[Any, Any](opened) if "writer" in named else DictReader[Any, Any](opened)
+        return globals()[type(opened).__name__](opened)
 
     return staticmethod(blocking)
 
@@ -75,6 +109,10 @@ def _iterate(handle: Handle[A], start: Callable[[A], Iterator[T]]) -> Iterator[T
     )
 
 
+def _refuse(operation: str, remedy: str) -> NoReturn:
+    raise TypeError(f"{operation} is not supported, because it would not be atomic; {remedy}")
+
+
 class CollectionWhen(Handle[aio.CollectionWhen]):
     """The conditions of a collection. Each method blocks until its condition holds."""
 
@@ -84,11 +122,11 @@ class CollectionWhen(Handle[aio.CollectionWhen]):
     reaches = waits(aio.CollectionWhen.reaches)
 
 
-class DictReader(Closing[aio.DictReader[K, V]], Mapping[K, V], Generic[K, V]):
-    """A read-only handle of a `Dict`; see `mosaik.collections.DictReader`.
+class Collection(Closing[A_co]):
+    """The base class of the blocking collections; see `mosaik.collections.Collection`.
 
     Each read is atomic, and an iterator keeps the state from when it was created. A write may be
-    applied between two reads. Open it with a blocking `Network`.
+    applied between two reads. Open a collection with a blocking `Network`.
     """
 
     name = Attribute[str]()
@@ -106,6 +144,13 @@ class DictReader(Closing[aio.DictReader[K, V]], Mapping[K, V], Generic[K, V]):
 
     def __len__(self) -> int:
         return read(self, len)
+
+    def _write(self, command: Write[T]) -> T:
+        return call(self, lambda each: each._write(command))  # type: ignore[misc]
+
+
+class DictReader(Collection[aio.DictReader[K, V]], Mapping[K, V], Generic[K, V]):
+    """A read-only handle of a `Dict`."""
 
     def __getitem__(self, key: K) -> V:
         return read(self, lambda each: each[key])
@@ -151,9 +196,6 @@ class Dict(DictReader[K, V], MutableMapping[K, V]):
     compare_exchange = _writes(aio.Dict[K, V].compare_exchange)
     clear = _writes(aio.Dict[K, V].clear)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
 
-    def _write(self, command: Write[T]) -> T:
-        return call(self, lambda each: each._write(command))
-
     def __setitem__(self, key: K, value: V) -> None:
         self.insert(key, value)
 
@@ -180,3 +222,200 @@ class Dict(DictReader[K, V], MutableMapping[K, V]):
         return values.decode(
             self._write(table.SetDefault(keys.encode(key), values.encode(default)))
         )
+
+
+class VecReader(Collection[aio.VecReader[T]], Sequence[T], Generic[T]):
+    """A read-only handle of a `Vec`."""
+
+    get = reads(aio.VecReader[T].get)
+
+    @overload
+    def __getitem__(self, index: int) -> T: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[T]: ...
+    def __getitem__(self, index: int | slice) -> T | list[T]:
+        return read(self, lambda each: each[index])
+
+    def __contains__(self, value: object) -> bool:
+        return read(self, lambda each: value in each)
+
+    def index(self, value: Any, start: int = 0, stop: int | None = None) -> int:
+        """Return the first index of a value, like `list.index`."""
+        return read(self, lambda each: each.index(value, start, stop))
+
+    def count(self, value: Any) -> int:
+        """Return the number of occurrences of a value."""
+        return read(self, lambda each: each.count(value))
+
+    def __iter__(self) -> Iterator[T]:
+        return _iterate(self, lambda each: each.__iter__())
+
+    def __reversed__(self) -> Iterator[T]:
+        return _iterate(self, lambda each: each.__reversed__())
+
+
+class Vec(VecReader[T], MutableSequence[T]):
+    """The blocking form of `mosaik.collections.Vec`, and a `MutableSequence` with atomic writes."""
+
+    writer = _opens(writer=aio.Vec.writer)
+    reader = _opens(reader=aio.Vec.reader)
+    push_back = _writes(aio.Vec[T].push_back)
+    push_front = _writes(aio.Vec[T].push_front)
+    extend = _writes(aio.Vec[T].extend)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
+    insert = _writes(aio.Vec[T].insert)
+    replace = _writes(aio.Vec[T].replace)
+    swap = _writes(aio.Vec[T].swap)
+    pop = _writes(aio.Vec[T].pop)
+    pop_front = _writes(aio.Vec[T].pop_front)
+    pop_back = _writes(aio.Vec[T].pop_back)
+    truncate = _writes(aio.Vec[T].truncate)
+    clear = _writes(aio.Vec[T].clear)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
+
+    def __setitem__(self, index: int | slice, value: Any) -> None:
+        if isinstance(index, slice):
+            _refuse("assigning to a slice of a Vec", "assign to one index at a time")
+        self.replace(index, value)
+
+    def __delitem__(self, index: int | slice) -> None:
+        if isinstance(index, slice):
+            _refuse("deleting a slice of a Vec", "use truncate(), or delete one index at a time")
+        self.pop(index)
+
+    def append(self, value: T) -> None:
+        """Add a value at the end."""
+        self.push_back(value)
+
+    def remove(self, value: T) -> NoReturn:
+        """Raise `TypeError`: another writer could move the value between the search and the removal."""
+        _refuse("Vec.remove()", "use a Set, or vec.pop(vec.index(value)) if there is one writer")
+
+    def reverse(self) -> NoReturn:
+        """Raise `TypeError`: another writer could change the values between two swaps."""
+        _refuse("Vec.reverse()", "iterate over reversed(vec)")
+
+
+class SetReader(Collection[aio.SetReader[T]], AbstractSet[T], Generic[T]):
+    """A read-only handle of a `Set`. Operators such as ``&`` return a plain set."""
+
+    def __contains__(self, value: object) -> bool:
+        return read(self, lambda each: value in each)
+
+    def __iter__(self) -> Iterator[T]:
+        return _iterate(self, lambda each: each.__iter__())
+
+    @classmethod
+    def _from_iterable(cls, it: Iterable[U]) -> set[U]:
+        return set(it)
+
+
+class Set(SetReader[T], MutableSet[T]):
+    """The blocking form of `mosaik.collections.Set`, and a `MutableSet` with atomic writes."""
+
+    writer = _opens(writer=aio.Set.writer)
+    reader = _opens(reader=aio.Set.reader)
+    insert = _writes(aio.Set[T].insert)
+    extend = _writes(aio.Set[T].extend)
+    discard = _writes(aio.Set[T].discard)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
+    remove_many = _writes(aio.Set[T].remove_many)
+    clear = _writes(aio.Set[T].clear)  # type: ignore[arg-type]  # pyright: ignore[reportAssignmentType]
+
+    def add(self, value: T) -> None:
+        """Add a value, unless the set has it."""
+        self.insert(value)
+
+    def remove(self, value: T) -> None:
+        """Remove a value. Raise `KeyError` if the set does not have it."""
+        if not self.discard(value):
+            raise KeyError(value)
+
+    def pop(self) -> T:
+        """Remove and return the newest value. Raise `KeyError` if the set is empty."""
+        if (item := self._write(table.PopLast())) is None:
+            raise KeyError(f"{self.name!r} is empty")
+        return unwrap(self)._values.decode(item[0])
+
+    def __ior__(self, values: AbstractSet[T]) -> Self:  # type: ignore[override, misc]
+        self.extend(values)
+        return self
+
+    def __isub__(self, values: AbstractSet[Any]) -> Self:
+        self._write(table.RemoveMany(list(map(unwrap(self)._values.probe, values))))
+        return self
+
+    def __iand__(self, values: AbstractSet[Any]) -> Self:
+        _refuse("&= on a Set", "read and then write, as in items -= items - other")
+
+    def __ixor__(self, values: AbstractSet[T]) -> Self:  # type: ignore[override, misc]
+        _refuse("^= on a Set", "add values with |= and remove values with -=")
+
+
+class CellReader(Collection[aio.CellReader[T]], Generic[T]):
+    """A read-only handle of a `Cell`. It is true if the cell has a value."""
+
+    get = reads(aio.CellReader[T].get)
+
+    def wait(self, timeout: float | None = None) -> T:
+        """Wait until this replica has a value, and return it. Raise `TimeoutError` after ``timeout`` s."""
+        return call(self, lambda each: each.wait(), timeout=timeout)
+
+
+class Cell(CellReader[T]):
+    """The blocking form of `mosaik.collections.Cell`."""
+
+    writer = _opens(writer=aio.Cell.writer)
+    reader = _opens(reader=aio.Cell.reader)
+    set = _writes(aio.Cell[T].set)
+    compare_exchange = _writes(aio.Cell[T].compare_exchange)
+    clear = _writes(aio.Cell[T].clear)
+
+
+class OnceReader(CellReader[T]):
+    """A read-only handle of a `Once`. It is true if the value has been set."""
+
+
+class Once(OnceReader[T]):
+    """The blocking form of `mosaik.collections.Once`."""
+
+    writer = _opens(writer=aio.Once.writer)
+    reader = _opens(once_reader=aio.Once.reader)
+    set = _writes(aio.Once[T].set)
+
+
+class PriorityQueueReader(Collection[aio.PriorityQueueReader[P, K, V]], Generic[P, K, V]):
+    """A read-only handle of a `PriorityQueue`."""
+
+    capacity = Attribute[int | None]()
+    entry = reads(aio.PriorityQueueReader[P, K, V].entry)
+    get = reads(aio.PriorityQueueReader[P, K, V].get)
+    get_min = reads(aio.PriorityQueueReader[P, K, V].get_min)
+    get_max = reads(aio.PriorityQueueReader[P, K, V].get_max)
+
+    def __contains__(self, key: object) -> bool:
+        return read(self, lambda each: key in each)
+
+    def __getitem__(self, key: K) -> V:
+        return read(self, lambda each: each[key])
+
+    def __iter__(self) -> Iterator[QueueEntry[P, K, V]]:
+        return _iterate(self, lambda each: each.__iter__())
+
+    def __reversed__(self) -> Iterator[QueueEntry[P, K, V]]:
+        return _iterate(self, lambda each: each.__reversed__())
+
+
+class PriorityQueue(PriorityQueueReader[P, K, V]):
+    """The blocking form of `mosaik.collections.PriorityQueue`."""
+
+    writer = _opens(writer=aio.PriorityQueue.writer)
+    reader = _opens(reader=aio.PriorityQueue.reader)
+    insert = _writes(aio.PriorityQueue[P, K, V].insert)
+    extend = _writes(aio.PriorityQueue[P, K, V].extend)
+    update_priority = _writes(aio.PriorityQueue[P, K, V].update_priority)
+    update_value = _writes(aio.PriorityQueue[P, K, V].update_value)
+    compare_exchange_value = _writes(aio.PriorityQueue[P, K, V].compare_exchange_value)
+    pop_min = _writes(aio.PriorityQueue[P, K, V].pop_min)
+    pop_max = _writes(aio.PriorityQueue[P, K, V].pop_max)
+    remove = _writes(aio.PriorityQueue[P, K, V].remove)
+    remove_many = _writes(aio.PriorityQueue[P, K, V].remove_many)
+    remove_range = _writes(aio.PriorityQueue[P, K, V].remove_range)
+    clear = _writes(aio.PriorityQueue[P, K, V].clear)

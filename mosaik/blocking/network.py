@@ -20,6 +20,7 @@ from mosaik.blocking.handle import (
     unwrap,
 )
 from mosaik.blocking.loop import current
+from mosaik.blocking.streams import Streams
 from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
 from mosaik.machines.state_machine import StateMachine
@@ -86,12 +87,16 @@ class Network(Closing[aio.Network]):
         """Return the node's group manager. Call `with_key` on it to start joining a group."""
         return Groups(read(self, aio.Network.groups))
 
+    def streams(self) -> Streams:
+        """Return the node's streams. Call `produce` or `consume` on the result."""
+        return Streams(read(self, aio.Network.streams))
+
     def run(
         self, work: Callable[[aio.Network], Awaitable[T]], *, timeout: float | None = None
     ) -> T:
         """Await ``work(node)`` on mosaik's thread, with the asynchronous node, and return the result.
 
-        This reaches what has no blocking form, such as streams. Use the asynchronous handles that it
+        This reaches what has no blocking form, such as discovery. Use the asynchronous handles that it
         creates only inside this or a later ``run``.
 
         Raises:

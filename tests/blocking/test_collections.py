@@ -1,11 +1,13 @@
-"""The blocking `Dict` behaves as Python's own, with one command per operation."""
+"""The blocking collections behave as Python's own, with one command per operation."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
 from typing import Any, Final, cast
 
-from mosaik.blocking import Dict, Network
+import pytest
+
+from mosaik.blocking import Dict, Network, Set, Vec
 from mosaik.collections import OpenOptions
 from tests.blocking.support import ALONE, KEY
 
@@ -48,3 +50,58 @@ def test_dict_matches_a_dict_also_with_none_as_a_value(network: Network) -> None
             ("pop", 5, "absent"),
             *[("__delitem__", "a")] * 2,
         )
+
+
+def test_vec_matches_a_list(network: Network) -> None:
+    with Vec.writer(network, "vec", int, **OPTIONS) as ours:
+        assert isinstance(ours, MutableSequence)
+        compare(
+            ours,
+            [],
+            list,
+            ("pop",),
+            ("__iadd__", [5, 0, 5, 2, 9, 8]),
+            ("append", 7),
+            *[("insert", index, 1) for index in (-99, 2, 99)],
+            *[("__setitem__", index, 4) for index in (-1, 99)],
+            *[("__delitem__", index) for index in (0, 99)],
+            ("pop", 1),
+            ("pop",),
+        )
+
+
+def test_set_matches_a_set(network: Network) -> None:
+    with Set.writer(network, "set", int, **OPTIONS) as ours:
+        assert isinstance(ours, MutableSet)
+        compare(
+            ours,
+            set[int](),
+            set,
+            ("add", 1),
+            ("__ior__", {2, 3, 4, 5}),
+            ("__isub__", {2, 9, "text"}),
+            ("__isub__", {3, 4}),
+            *[("remove", value) for value in (1, 1, "text")],
+            *[("pop",)] * 2,
+        )
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "arguments"),
+    [
+        (Vec, "remove", [1]),
+        (Vec, "reverse", []),
+        (Vec, "__setitem__", [slice(1), [3]]),
+        (Vec, "__delitem__", [slice(1)]),
+        (Set, "__iand__", [{1}]),
+        (Set, "__ixor__", [{1}]),
+    ],
+)
+def test_operation_without_an_atomic_command_is_refused(
+    network: Network, kind: Any, name: str, arguments: list[Any]
+) -> None:
+    with kind.writer(network, name, int, **OPTIONS) as ours:
+        ours.extend([1, 2])
+        with pytest.raises(TypeError, match="would not be atomic"):
+            getattr(ours, name)(*arguments)
+        assert list(ours) == [1, 2]

@@ -15,9 +15,21 @@ import pytest
 
 import mosaik
 from mosaik import Applied, GroupKey, Machine, PeerId, Rejected, command, coordination, query
-from mosaik.blocking import KV, Client, Dict, Election, Lock, Network
+from mosaik.blocking import (
+    KV,
+    Cell,
+    Client,
+    Dict,
+    Election,
+    Lock,
+    Network,
+    Once,
+    PriorityQueue,
+    Set,
+    Vec,
+)
 from mosaik.blocking.loop import current
-from mosaik.collections import OpenOptions
+from mosaik.collections import OpenOptions, QueueEntry
 from mosaik.coordination import Holder, Item
 from mosaik.errors import (
     CodecError,
@@ -222,10 +234,15 @@ def test_call_from_the_loop_raises_instead_of_waiting(client: AnyClient) -> None
         current().run(on_the_loop)
 
 
-def test_dict_reads_and_writes_with_exact_types(network: Network) -> None:
+def test_collections_read_and_write_with_exact_types(network: Network) -> None:
     options: OpenOptions = {"key": KEY, "consensus": ALONE}
     with (
         Dict.writer(network, "map", str, int, **options) as ages,
+        Vec.writer(network, "vec", int, **options) as vec,
+        Set.writer(network, "set", str, **options) as names,
+        Cell.writer(network, "cell", int, **options) as cell,
+        Once.writer(network, "once", int, **options) as once,
+        PriorityQueue.writer(network, "jobs", int, str, bytes, capacity=2, **options) as jobs,
         Dict.reader(network, "map", str, int, **options) as reader,
     ):
         assert assert_type(ages.insert("ann", 1), int | None) is None
@@ -233,11 +250,22 @@ def test_dict_reads_and_writes_with_exact_types(network: Network) -> None:
         assert "bob" not in ages
         assert not hasattr(reader, "insert")
         # An argument may be another handle, or an iterator that uses one.
-        assert ages.extend((str(n), ages["ann"] + n) for n in range(600)) == 600
-        values = iter(ages.values())
-        assert ages.remove_many(reader) == 601
-        assert list(values) == [1, *range(1, 601)]
-        assert ages.when(timeout=20).reaches(ages.sync()) == ages.version
+        assert names.extend(ages) == 1
+        assert vec.extend(ages["ann"] + n for n in range(600)) == range(600)
+        values = iter(vec)
+        assert assert_type(vec.pop_back(), int) == 600
+        assert list(values) == list(range(1, 601))
+        assert (assert_type(vec[:2], list[int]), vec.get(-1), len(vec)) == ([1, 2], 599, 599)
+        assert names & {"ann", "bob"} == {"ann"}
+        with pytest.raises(TimeoutError):
+            cell.wait(timeout=0.01)
+        assert cell.compare_exchange(None, 3)
+        assert assert_type(cell.wait(), int) == 3
+        assert [once.set(1), once.set(2), once.get()] == [True, False, 1]
+        jobs.extend([(2, "b", b""), (1, "a", b"")])
+        assert [entry.key for entry in reversed(jobs)] == ["b", "a"]
+        assert assert_type(jobs.pop_min(), QueueEntry[int, str, bytes]).key == "a"
+        assert jobs.when(timeout=20).reaches(jobs.sync()) == jobs.version
 
 
 def test_run_reaches_streams_and_loses_nothing_in_a_timeout(network: Network) -> None:

@@ -10,25 +10,28 @@ from typing import Any, Final, get_args, get_type_hints
 import pytest
 
 import mosaik
-from mosaik import blocking, collections, coordination
+from mosaik import blocking, collections, coordination, streams
 from mosaik.blocking.handle import Attribute, Handle
 from mosaik.groups import builder, manager, when
 
-ASYNC_MODULES: Final = (coordination, collections, builder, manager, when, mosaik)
+ASYNC_MODULES: Final = (coordination, collections, builder, manager, when, streams, mosaik)
 #: Members that hand out objects of the event loop, or that only the library calls.
 ONLY_ASYNC: Final = {
     "Group": {"bonds"},
     "Groups": {"close", "join", "validators"},
-    "Network": {"discovery", "register", "streams", "transport"},
+    "Network": {"discovery", "register", "transport"},
+    "Streams": {"accept", "close", "validators"},
 }
-#: Python's mutable mapping, the way to the asynchronous API, and a replacement for `asyncio.timeout`.
+#: Python's mutable collections, the way to the asynchronous API, and a replacement for `asyncio.timeout`.
 ONLY_BLOCKING: Final = {
     "Dict": {"pop", "popitem", "setdefault", "update"},
     "Network": {"run"},
+    "Set": {"add", "pop", "remove"},
+    "Vec": {"append", "remove", "reverse"},
     "Watch": {"poll"},
 }
 #: Members that gain a ``timeout`` argument.
-WITH_TIMEOUT: Final = {"when", "lost"}
+WITH_TIMEOUT: Final = {"when", "lost", "wait", "recv"}
 PROTOCOLS: Final = {
     "__aenter__": "__enter__",
     "__aexit__": "__exit__",
@@ -41,7 +44,7 @@ CONSTRUCTED: Final = {"Client", "Election", "KV", "Lock", "Network"}
 
 def pairs() -> dict[str, tuple[type[Any], type[Any]]]:
     found: dict[str, tuple[type[Any], type[Any]]] = {}
-    for part in ("client", "collections", "coordination", "group", "network"):
+    for part in ("client", "collections", "coordination", "group", "network", "streams"):
         module = import_module(f"mosaik.blocking.{part}")
         for name, cls in inspect.getmembers(module, inspect.isclass):
             if cls.__module__ == module.__name__ and Handle in cls.__mro__ and name[0] != "_":
@@ -62,7 +65,9 @@ def shape(function: Any) -> list[tuple[object, ...]]:
     """Return the parameters and the result, without what makes them asynchronous."""
 
     def plain(annotation: object) -> str:
-        text = re.sub(r"\baio\.|Async", "", str(annotation))
+        # An annotation is text in a module that postpones its evaluation, and an object elsewhere.
+        text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
+        text = re.sub(r"\b[a-z_]+\.|~|Async", "", text)
         text = re.sub(r"^(?:Pending|Awaitable)\[(.*)\]$", r"\1", text)
         return text.replace("Generator[bytes, None]", "Generator[bytes]")
 
@@ -74,11 +79,13 @@ def shape(function: Any) -> list[tuple[object, ...]]:
     ]
 
 
-def test_every_coordination_handle_has_a_blocking_form() -> None:
-    for name in set(coordination.__all__) - {"Target"}:
-        cls = getattr(coordination, name)
-        if inspect.getmembers_static(cls, inspect.iscoroutinefunction):
-            assert name in blocking.__all__
+def test_every_async_handle_has_a_blocking_form() -> None:
+    for module in (coordination, collections):
+        for name in set(module.__all__) - {"Target"}:
+            cls = getattr(module, name)
+            methods = inspect.getmembers_static(cls, inspect.iscoroutinefunction)
+            if methods:
+                assert name in blocking.__all__
 
 
 @pytest.mark.parametrize("name", PAIRS)
@@ -104,6 +111,8 @@ def test_blocking_members_have_the_signatures_of_the_async_ones(name: str) -> No
         elif member in WITH_TIMEOUT:
             assert shape(mine)[-1][0] == "timeout"
             assert shape(mine)[1:-1] == shape(other)[1:], member
+        elif member == "subscribed":  # It blocks, so the refinement is an argument.
+            assert [each[0] for each in shape(mine)[1:]] == ["refine"]
         elif callable(mine):
             assert not inspect.iscoroutinefunction(mine)
             assert shape(mine) == shape(other), member

@@ -1,11 +1,34 @@
-"""Streams in the status and the metrics."""
+"""Streams through the blocking API, the status and the metrics."""
 
 from __future__ import annotations
 
+import pytest
 from prometheus_client import CollectorRegistry
 
+from mosaik import blocking
+from mosaik.errors import StreamClosed
 from mosaik.monitoring.metrics import MetricsCollector
-from tests.streams.support import Nodes, consumer_of, producer_of
+from mosaik.transport import MemoryHub
+from tests.streams.support import KEY, Nodes, consumer_of, producer_of
+
+
+def test_blocking_handles_send_receive_time_out_and_close() -> None:
+    with blocking.Network("streams", transport=MemoryHub().bind) as node:
+        streams = node.streams()
+        producer = streams.producer(int, name="numbers", key=KEY).with_backpressure().build()
+        with pytest.raises(TimeoutError):
+            producer.when(timeout=0.01).subscribed()
+        with streams.consume(int, name="numbers", key=KEY) as consumer:
+            producer.when(timeout=20).subscribed(lambda it: it.minimum_of(1))
+            with pytest.raises(TimeoutError):
+                consumer.recv(timeout=0.01)
+            producer.send(1)
+            assert producer.try_send(2)
+            producer.close(timeout=20)
+            assert (consumer.recv(), next(consumer), consumer.try_recv()) == (1, 2, None)
+        assert list(consumer) == []
+        with pytest.raises(StreamClosed):
+            producer.send(3)
 
 
 async def test_status_and_metrics_sum_the_handles_of_a_stream(nodes: Nodes) -> None:
