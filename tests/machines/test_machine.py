@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -100,7 +101,7 @@ class Guest(pydantic.BaseModel):
     name: str
 
 
-@dataclass
+@attrs.define
 class Point:
     x: int
 

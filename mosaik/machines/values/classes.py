@@ -36,7 +36,13 @@ from mosaik.primitives.encoding.annotations import (
     unaliased,
     union_members,
 )
-from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record
+from mosaik.primitives.encoding.records import (
+    RecordField,
+    fields_of,
+    is_model,
+    is_record,
+    post_init_of,
+)
 from mosaik.primitives.encoding.wire_type import validated_class
 
 _STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
@@ -153,7 +159,7 @@ def _has_hidden_attributes(cls: Any) -> bool:
     """Return True if the instances of a frozen class may have attributes that no annotation shows."""
     if is_model(cls):
         return bool(cls.__private_attributes__ or cls.model_config.get("extra") == "allow")
-    code = getattr(getattr(cls, "__post_init__", None), "__code__", None)
+    code = getattr(post_init_of(cls), "__code__", None)
     return code is not None and not {"__setattr__", "__dict__", "vars"}.isdisjoint(code.co_names)
 
 

@@ -19,6 +19,7 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache
+from inspect import signature
 from typing import Any, Final, Generic
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -28,7 +29,14 @@ import msgspec
 from mosaik.errors import CodecError
 from mosaik.machines.values.guarded import GUARDED
 from mosaik.machines.values.sets import StableFrozenSet, StableSet
-from mosaik.primitives.encoding.records import is_frozen, is_model, is_object_class
+from mosaik.primitives.encoding.records import (
+    CACHED_HASH,
+    caches_hash,
+    is_attrs_class,
+    is_frozen,
+    is_model,
+    is_object_class,
+)
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
@@ -42,7 +50,7 @@ Split = tuple[Names, Sequence[Any]]
 _IMMUTABLE_TYPE: Final = 1 << 8
 FIELDS_SET: Final = "__pydantic_fields_set__"
 #: Attributes that a library derives from the class or the fields.
-_DERIVED: Final = ("__orig_class__", "__msgspec_cached_hash__")
+_DERIVED: Final = ("__orig_class__", "__msgspec_cached_hash__", CACHED_HASH)
 
 
 class UnsupportedValue(CodecError):
@@ -207,14 +215,15 @@ class _Object(Shape):
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
         self.is_mutable = not is_frozen(cls)
+        # A query may fill a cache on one replica alone. A frozen object computes the same again.
+        self._derived = frozenset((*_DERIVED, *(() if self.is_mutable else cached_properties(cls))))
         self._slots: dict[str, Any] = {
             name: each
             for base in cls.__mro__[::-1]
             for name, each in vars(base).items()
-            if isinstance(each, types.MemberDescriptorType) and name not in _DERIVED
+            if isinstance(each, types.MemberDescriptorType) and name not in self._derived
         }
-        # A query may fill a cache on one replica alone. A frozen object computes the same again.
-        self._derived = frozenset((*_DERIVED, *(() if self.is_mutable else cached_properties(cls))))
+        self._caches_hash = caches_hash(cls)
         self._has_dict = bool(cls.__dictoffset__)
 
     def split(self, value: Any) -> Split:
@@ -231,7 +240,10 @@ class _Object(Shape):
         return tuple(state), tuple(state.values())
 
     def new(self) -> Any:
-        return object.__new__(self.cls)
+        value = object.__new__(self.cls)
+        if self._caches_hash:
+            object.__setattr__(value, CACHED_HASH, None)
+        return value
 
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
         value, slots = self.new() if empty is None else empty, self._slots
@@ -297,7 +309,13 @@ class _Struct(_Object):
 def cached_properties(cls: Any) -> list[str]:
     """Return the names of a class's cached properties."""
     members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
-    return [name for name, each in members.items() if isinstance(each, cached_property)]
+    names = [name for name, each in members.items() if isinstance(each, cached_property)]
+    # In a class with slots, attrs replaces each one with a slot that a generated `__getattr__` fills.
+    for base in filter(is_attrs_class, cls.__mro__):
+        fill = vars(base).get("__getattr__")
+        if fill and (replaced := signature(fill).parameters.get("cached_properties")):
+            names += replaced.default
+    return names
 
 
 def _do_nothing(_: object) -> None:

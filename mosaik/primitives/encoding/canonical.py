@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import is_model
+from mosaik.primitives.encoding.records import is_attrs_class, is_model
 from mosaik.primitives.encoding.type_info import type_info, walk
 
 #: Scalar types, which have only one encoding.
@@ -70,6 +70,11 @@ def _sorted_copy(value: Any, encode: Callable[[Any], bytes]) -> Any:
         return [_sorted_copy(item, encode) for item in items]
     if is_model(value.__class__):  # in a part of type `Any`
         return _sorted_copy(dict(value), encode)
+    if is_attrs_class(value.__class__):  # msgspec would drop its private fields
+        held = {each.name: getattr(value, each.name) for each in value.__attrs_attrs__}
+        return {
+            name: _sorted_copy(it, encode) for name, it in held.items() if it is not msgspec.UNSET
+        }
     names = _fields(value)
     if not names:
         return value
@@ -90,7 +95,7 @@ def _fields(value: Any) -> tuple[str, ...]:
         return value.__struct_fields__
     if is_dataclass(value):
         return tuple(field.name for field in fields(value))  # excludes class variables
-    return tuple(each.name for each in getattr(value, "__attrs_attrs__", ()))
+    return ()
 
 
 def container_header(short: int, long: int, count: int) -> bytes:

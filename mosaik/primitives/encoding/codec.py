@@ -219,10 +219,10 @@ def _analyse(of: Any) -> _Analysis:
 class Codec(Generic[T]):
     """Encodes and decodes values of one type. Failures raise `CodecError`.
 
-    The type may contain anything that msgspec supports except attrs classes, and also `Digest`, Pydantic
-    models, unions of dataclasses and models, and fields marked with `Since`. An encoded value of more than
-    `limit` bytes raises `FrameTooLarge`. If `strict`, `decode` refuses a field that the type lacks, at any
-    depth; otherwise it may drop it. A missing field gets its default either way.
+    The type may contain anything that msgspec supports, `Digest`, Pydantic models, unions of dataclasses,
+    attrs classes and models, and fields marked with `Since`. An encoded value of more than `limit` bytes
+    raises `FrameTooLarge`. If `strict`, `decode` refuses a field that the type lacks, at any depth; otherwise
+    it may drop it. A missing field gets its default either way.
     """
 
     def __init__(self, of: Any, *, limit: int = 16 * 1024 * 1024, strict: bool = False) -> None:

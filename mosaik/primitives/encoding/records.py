@@ -1,11 +1,12 @@
-"""One view of the classes that have fields: structs, dataclasses, Pydantic models, named tuples and
-typed dicts. `Since` marks a field that a later machine version added.
+"""One view of the classes that have fields: structs, dataclasses, attrs classes, Pydantic models,
+named tuples and typed dicts. `Since` marks a field that a later machine version added.
 
-Pydantic is optional. Its classes are recognized by their attributes, without an import.
+Pydantic and attrs are optional. Their classes are recognized by their attributes, without an import.
 """
 
 import copy
 import dataclasses
+import sys
 import typing
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -18,8 +19,10 @@ from msgspec import NODEFAULT
 
 from mosaik.errors import ConfigError
 
-_OBJECT_MARKS: Final = ("__dataclass_fields__", "__pydantic_fields_set__")
+_OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
+#: The attribute in which attrs caches a hash. The hash is valid in one process only.
+CACHED_HASH: Final = "_attrs_cached_hash"
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +101,20 @@ def is_model(cls: Any) -> bool:
     return isinstance(cls, type) and hasattr(cls, "__pydantic_fields_set__")
 
 
+def is_attrs_class(cls: Any) -> bool:
+    """Return True for a class that attrs has defined."""
+    return isinstance(cls, type) and hasattr(cls, "__attrs_attrs__")
+
+
+@lru_cache(maxsize=1024)
+def caches_hash(cls: Any) -> bool:
+    """Return True for an attrs class with `cache_hash=True`, whose instances need `CACHED_HASH`."""
+    code = getattr(cls.__hash__, "__code__", None)
+    return code is not None and CACHED_HASH in code.co_names
+
+
 def is_object_class(cls: Any) -> bool:
-    """Return True for a dataclass or a Pydantic model."""
+    """Return True for a dataclass, an attrs class or a Pydantic model."""
     return isinstance(cls, type) and any(hasattr(cls, mark) for mark in _OBJECT_MARKS)
 
 
@@ -116,7 +131,7 @@ def is_frozen(cls: Any) -> bool:
         return bool(cls.model_config.get("frozen"))
     if made := getattr(cls, "__dataclass_params__", None):
         return bool(made.frozen and cls.__eq__ is not object.__eq__)
-    return False
+    return cls.__setattr__.__name__ == "_frozen_setattrs" and cls.__eq__ is not object.__eq__
 
 
 @lru_cache(maxsize=1024)
@@ -141,6 +156,11 @@ def fields_of(cls: Any) -> tuple[RecordField, ...]:
             )
             for each in dataclasses.fields(cls)
         )
+    if is_attrs_class(cls):
+        return tuple(
+            _attrs_field(each, hints.get(each.name, each.type or Any))
+            for each in cls.__attrs_attrs__
+        )
     defaults = getattr(cls, "_field_defaults", {})
     return tuple(
         RecordField(name, hints.get(name, Any), defaults.get(name, NODEFAULT))
@@ -151,6 +171,30 @@ def fields_of(cls: Any) -> tuple[RecordField, ...]:
 
 def _given(default: Any) -> Any:
     return NODEFAULT if default is dataclasses.MISSING else default
+
+
+def _attrs_field(attribute: Any, annotation: Any) -> RecordField:
+    attr = sys.modules["attr"]
+    default = attribute.default
+    converter = attribute.converter
+    # A default that is computed from other fields is always encoded, so it counts as none.
+    needs_instance = any(getattr(each, "takes_self", False) for each in (default, converter))
+    if default is attr.NOTHING or needs_instance:
+        return RecordField(attribute.name, annotation)
+
+    def convert(value: Any) -> Any:
+        """Apply the converter, which attrs does to a default too."""
+        if converter is None:
+            return value
+        if not hasattr(converter, "takes_field"):  # a function, not an `attrs.Converter`
+            return converter(value)
+        return converter.converter(value, *([attribute] if converter.takes_field else []))
+
+    if isinstance(default, attr.Factory):
+        return RecordField(attribute.name, annotation, factory=lambda: convert(default.factory()))
+    if converter is not None:
+        return RecordField(attribute.name, annotation, factory=lambda: convert(default))
+    return RecordField(attribute.name, annotation, default)
 
 
 def _model_fields(cls: Any) -> Iterator[RecordField]:
@@ -186,10 +230,17 @@ def build_model(cls: Any, values: dict[str, Any], fields_set: set[str]) -> Any:
 
 
 def build_object(cls: Any, values: dict[str, Any]) -> Any:
-    """Create an instance of a dataclass from all its fields, as msgspec does."""
+    """Create a dataclass or attrs instance from all its fields. Only its post-init hook runs."""
     instance = object.__new__(cls)
     for name, value in values.items():
         object.__setattr__(instance, name, value)
-    if hasattr(cls, "__post_init__"):
-        cls.__post_init__(instance)
+    if caches_hash(cls):
+        object.__setattr__(instance, CACHED_HASH, None)
+    if (hook := post_init_of(cls)) is not None:
+        hook(instance)
     return instance
+
+
+def post_init_of(cls: Any) -> Any:
+    """Return the method that a record's generated `__init__` calls last, or None."""
+    return getattr(cls, "__attrs_post_init__" if is_attrs_class(cls) else "__post_init__", None)

@@ -12,6 +12,8 @@ A model is sent as the values of its fields, under their Python names. Its valid
 ran when the caller created it, and they do not run again: one that reads a clock or changes its input
 would give each replica another value. The names of the fields that the caller did not set are sent too,
 because ``model_dump(exclude_unset=True)`` depends on them.
+
+An attrs class gets a stand-in for the same reason, and because msgspec would drop its private fields.
 """
 
 import typing
@@ -30,7 +32,13 @@ from mosaik.primitives.encoding.annotations import (
     unaliased,
     union_members,
 )
-from mosaik.primitives.encoding.records import RecordField, is_model, is_object_class, is_record
+from mosaik.primitives.encoding.records import (
+    RecordField,
+    is_attrs_class,
+    is_model,
+    is_object_class,
+    is_record,
+)
 
 #: The keys of the tag, and of the names of a model's unset fields. Pydantic allows no such field names.
 _TAG_FIELD: Final = "_type"
@@ -48,10 +56,6 @@ def wire_type(of: Any) -> Any:
 
     Raise `TypeError`, with a remedy, if a class cannot be replicated.
     """
-    for _, part in annotations_within(of):
-        # msgspec accepts such a class, but silently drops its private fields.
-        if hasattr(cls := class_in(part), "__attrs_attrs__"):
-            raise TypeError(f"{cls.__name__} is an attrs class; make it a dataclass or a struct")
     return _Translator().translate(of)
 
 
@@ -61,7 +65,7 @@ def original_of(cls: Any) -> Any:
 
 
 def union_member(of: Any, class_name: str) -> Any:
-    """Return the dataclass or model of a union that has this name, or else the union."""
+    """Return the dataclass, attrs class or model of a union that has this name, or else the union."""
     for member in union_members(of):
         if is_object_class(cls := class_in(member)) and cls.__name__ == class_name:
             return member
@@ -87,7 +91,7 @@ def _is_unsupported(part: Any) -> bool:
         return _needs_tags(part)
     cls = get_origin(part) or part
     has_tag = is_object_class(cls) and "__tag__" in vars(cls)
-    return has_tag or is_model(cls) or validated_class(cls) is not None
+    return has_tag or is_model(cls) or is_attrs_class(cls) or validated_class(cls) is not None
 
 
 class _Translator:
@@ -127,6 +131,11 @@ class _Translator:
         fields = bound_fields(record)
         optional = {field.name for field in fields if field.has_default}
         optional.update(getattr(cls, "__optional_keys__", ()))
+        for field in fields if is_attrs_class(cls) else ():
+            if field.name in (_TAG_FIELD, UNSET_FIELDS):
+                raise TypeError(
+                    f"the field name {cls.__name__}.{field.name} is reserved; rename it"
+                )
         if is_model(cls):
             _check_model(cls, fields)
             fields.append(RecordField(UNSET_FIELDS, tuple[str, ...]))

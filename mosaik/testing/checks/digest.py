@@ -28,7 +28,7 @@ import msgspec
 
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.shapes import FIELDS_SET
-from mosaik.primitives.encoding.records import fields_of, is_model
+from mosaik.primitives.encoding.records import CACHED_HASH, fields_of, is_model
 
 _SIZE: Final = 8
 _PROTOCOL: Final = 4
@@ -212,7 +212,13 @@ def _reduce(value: object) -> tuple[Any, ...]:
         for state in reduced[2:3] if later else ():
             if _is_attributes(state) and state and FIELDS_SET in state:
                 state[FIELDS_SET] = state[FIELDS_SET] - later
-    return (reduced,) if isinstance(reduced, str) else reduced
+    if isinstance(reduced, str):
+        return (reduced,)
+    for state in reduced[2:3]:
+        if _is_attributes(state) and state and CACHED_HASH in state:
+            kept = {name: each for name, each in state.items() if name != CACHED_HASH}
+            return (*reduced[:2], kept, *reduced[3:])
+    return reduced
 
 
 def _captured_values(value: object) -> list[Any]:

@@ -131,6 +131,8 @@ def _keywords(cls: Any, values: dict[str, Any]) -> dict[str, Any]:
     """Return the keyword arguments that construct a record from the values of its fields."""
     if is_model(cls):
         return {cls.model_fields[name].alias or name: value for name, value in values.items()}
+    if hasattr(cls, "__attrs_attrs__"):
+        return {each.alias: values[each.name] for each in cls.__attrs_attrs__ if each.init}
     fields = getattr(cls, "__dataclass_fields__", {})
     return {name: it for name, it in values.items() if name not in fields or fields[name].init}
 

@@ -13,6 +13,7 @@ from enum import Enum, Flag
 from functools import cached_property
 from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
+import attrs
 import msgspec
 import pydantic
 
@@ -48,6 +49,24 @@ class Node(Generic[T]):
     content: T
     used: int = 0
     later: Annotated[tuple[int, ...], Since(2)] = ()
+
+
+def _require_zero(_instance: object, _attribute: object, value: int) -> None:
+    if value:
+        raise ValueError("must start at 0")
+
+
+def _bracket(text: str) -> str:
+    return f"<{text}>"
+
+
+@attrs.define(on_setattr=attrs.setters.NO_OP)
+class Account:
+    """Its validator holds only for a new instance, and its converter is not idempotent."""
+
+    content: Any
+    used: int = attrs.field(default=0, validator=_require_zero)
+    _secret: str = attrs.field(default="s", converter=_bracket)
 
 
 class Profile(pydantic.BaseModel, extra="allow"):
@@ -117,9 +136,9 @@ class Access(Flag):
     WRITE = 2
 
 
-MUTABLE_RECORDS = (Stock, Slotted, Node, Profile, Ticket)
+MUTABLE_RECORDS = (Stock, Slotted, Node, Account, Profile, Ticket)
 Declared = (
-    Stock | Slotted | Node[Any] | Profile | Ticket | Price | Stamp | Serial | Span | Point
+    Stock | Slotted | Node[Any] | Account | Profile | Ticket | Price | Stamp | Serial | Span | Point
 ) | (Plan | Access | None)
 
 
@@ -162,5 +181,5 @@ def describe(value: Any, seen: dict[int, int] | None = None) -> str:
     return f"{name}({', '.join(parts)})"
 
 
-_WITH_ATTRIBUTES = (pydantic.BaseModel, msgspec.Struct)
+_WITH_ATTRIBUTES = (Account, pydantic.BaseModel, msgspec.Struct)
 _MUTABLE = (list, dict, set, deque, bytearray, *MUTABLE_RECORDS)

@@ -16,6 +16,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
+import attrs
 import pydantic
 import pytest
 
@@ -92,6 +93,11 @@ class Meeting:
     at: datetime
 
 
+@attrs.frozen(cache_hash=True)
+class Name:
+    text: str
+
+
 @dataclass
 class Table(dict[str, int]):
     title: str = ""
@@ -124,6 +130,7 @@ def labelled() -> Any:
         (dict[int, Indexed], {1: Indexed(("a", "b"))}),
         (dict[int, Meeting], {1: pydantic.TypeAdapter(Meeting).validate_json('{"at": 1}')}),
         (dict[int, Literal[Plan.FREE]], {1: Plan.FREE}),
+        (dict[Name, int], {Name("a"): 1}),
         (dict[int, bytes], dict.fromkeys(range(40), bytes(100_000))),
     ],
 )

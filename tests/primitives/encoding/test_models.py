@@ -10,6 +10,7 @@ from enum import Enum
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
+import attrs
 import msgspec
 import pytest
 from msgspec.msgpack import decode, encode
@@ -86,7 +87,7 @@ class Reserve:
     seat: Seat
 
 
-@dataclass
+@attrs.define
 class Release:
     row: int
 

@@ -21,7 +21,6 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from mosaik import ConfigError, Digest, PeerId
 from mosaik.errors import CodecError
 from mosaik.machines import Map
-from mosaik.machines.values.classes import require_storable
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 
@@ -163,17 +162,6 @@ def test_type_alias_is_followed_and_a_recursive_one_is_refused() -> None:
         require_round_trip(names["Pair"][Sequence[int]])
     with pytest.raises(CodecError, match="recursive type alias"):
         require_round_trip(names["Json"])
-
-
-@pytest.mark.parametrize("annotations", [{"_balance": int}, {}])
-def test_attrs_class_is_refused_in_commands_and_in_state(annotations: dict[str, Any]) -> None:
-    attrs = pytest.importorskip("attrs")
-    account = attrs.make_class("Account", {"_balance": attrs.field(default=0)})
-    account.__annotations__ = annotations
-    with pytest.raises(CodecError, match=r"at \[item\]: Account is an attrs class; make it"):
-        require_round_trip(of(list, account))
-    with pytest.raises(CodecError, match="Account cannot be saved; use a dataclass"):
-        require_storable(account)
 
 
 def test_map_refuses_a_lossy_value_type_and_accepts_identifiers() -> None:

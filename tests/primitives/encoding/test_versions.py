@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, make_dataclass
 from typing import Annotated, Any, TypedDict
 from uuid import UUID, uuid4
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -35,6 +36,16 @@ def data(*fields: Any) -> Any:
     return make_dataclass("Record", fields, frozen=True)
 
 
+def attributes(*fields: Any) -> Any:
+    made = {
+        name: attrs.field(type=of, default=(*default, attrs.NOTHING)[0])
+        for name, of, *default in fields
+    }
+    cls = attrs.make_class("Record", made, frozen=True)
+    cls.__annotations__ = {name: of for name, of, *_ in fields}
+    return cls
+
+
 def model(*fields: Any) -> Any:
     made: Any = {name: (of, (*default, ...)[0]) for name, of, *default in fields}
     return pydantic.create_model("Record", __config__={"frozen": True}, **made)
@@ -48,7 +59,7 @@ def nested(item: Any) -> tuple[Any, Callable[[Any], Any]]:
     return outer | array(tag="clear"), lambda it: outer({"a": [(1, None), (2, it)]})
 
 
-every_kind = pytest.mark.parametrize("make", [struct, array, data, model])
+every_kind = pytest.mark.parametrize("make", [struct, array, data, attributes, model])
 
 
 @every_kind
