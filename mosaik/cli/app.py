@@ -49,7 +49,7 @@ _COMMANDS: Final = {
     "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
     "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
     "storage": ("storage", "List and test storage backends."),
-    "ticket": ("ticket", "Issue tickets (node credentials)."),
+    "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),
     "upgrade": ("cluster.administration", "Put a new state machine version in force."),
 }
 _LAZY: Final = {

@@ -1,7 +1,8 @@
-"""``mosaik key`` and ``mosaik ticket``: from generating a key to issuing a ticket."""
+"""``mosaik key`` and ``mosaik ticket``: from generating a key to verifying a ticket."""
 
 from __future__ import annotations
 
+import io
 import json
 from pathlib import Path
 
@@ -9,11 +10,8 @@ import jwt
 import pytest
 
 from mosaik.cli import main
-from mosaik.errors import InvalidTicket
 from mosaik.groups import GroupKey
-from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
-from mosaik.tickets import Jwt, load_verifying_key
+from mosaik.primitives.peer import SecretKey
 
 Capsys = pytest.CaptureFixture[str]
 PEER = SecretKey.from_bytes(bytes(range(32))).peer.hex()
@@ -27,7 +25,9 @@ def run_cli(capsys: Capsys, *arguments: str, status: int = 0) -> str:
 
 
 @pytest.mark.parametrize("kind", ["eddsa", "es256", "es384", "es512", "hs256", "hs384", "hs512"])
-def test_issued_ticket_can_be_verified(kind: str, tmp_path: Path, capsys: Capsys) -> None:
+def test_issued_ticket_can_be_inspected_and_verified(
+    kind: str, tmp_path: Path, capsys: Capsys
+) -> None:
     signing, public = str(tmp_path / "signing"), str(tmp_path / "public")
     symmetric = kind.startswith("hs")
     more = [] if symmetric else ["--public", public]
@@ -38,19 +38,26 @@ def test_issued_ticket_can_be_verified(kind: str, tmp_path: Path, capsys: Capsys
         capsys, "ticket", "issue", "--key", signing, "--peer", PEER, "--issuer", "me",
         "--expires-in", "6h", "--claim", "role=reader", "--claim", "level=3",
     ).strip()  # fmt: skip
-    shown = jwt.decode(token, options={"verify_signature": False})
+    shown = json.loads(run_cli(capsys, "ticket", "inspect", token, "--json"))["claims"]
     assert (shown["iss"], shown["sub"], shown["role"], shown["level"]) == ("me", PEER, "reader", 3)
     assert shown["exp"] - shown["iat"] == 6 * 3600
-    validator = Jwt.with_key(load_verifying_key(verifying)).allow_issuer("me")
+    assert "not verified" in run_cli(capsys, "ticket", "inspect", token)
+    judge = ["ticket", "verify", token, "--key", verifying]
+    assert run_cli(capsys, *judge, "--peer", PEER, "--issuer", "me").startswith("valid until 2")
+    assert "rejected" in run_cli(capsys, *judge, "--peer", OTHER, status=1)
+    assert "rejected" in run_cli(capsys, *judge, "--peer", PEER, "--issuer", "you", status=1)
+    report = json.loads(run_cli(capsys, *judge, "--peer", OTHER, "--json", status=1))
+    assert report["valid"] is False
 
-    def validate(peer: str) -> float:
-        peer_id = PeerId.from_bytes(bytes.fromhex(peer))
-        entry = PeerEntry(network=Digest("network"), version=PeerVersion(0, 0), peer=peer_id)
-        return validator.validate(token.encode(), entry, shown["iat"]).seconds
 
-    assert validate(PEER) >= shown["exp"]
-    with pytest.raises(InvalidTicket):
-        validate(OTHER)
+def test_inspect_shows_unusual_claims_apart_from_the_header(capsys: Capsys) -> None:
+    claims = {"exp": 1_800_000_000_000, "alg": "other", "\x1b[2J": "\x1b[2J"}
+    token = jwt.encode(claims, "k" * 32, headers={"kid": "a"})
+    shown = json.loads(run_cli(capsys, "ticket", "inspect", token, "--json"))
+    assert shown == {"header": {"alg": "HS256", "kid": "a", "typ": "JWT"}, "claims": claims}
+    text = run_cli(capsys, "ticket", "inspect", token)
+    assert "after the year 9999" in text
+    assert "\\x1b[2J" in text
 
 
 def test_key_show_omits_secret(tmp_path: Path, capsys: Capsys) -> None:
@@ -86,13 +93,20 @@ def test_key_generate_refuses_existing_file(tmp_path: Path, capsys: Capsys) -> N
     assert "exists" in run_cli(capsys, "key", "generate", path, status=1).lower()
 
 
-def test_invalid_arguments_are_explained(tmp_path: Path, capsys: Capsys) -> None:
+def test_invalid_arguments_are_explained(
+    tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = str(tmp_path / "key")
     assert "no public key" in run_cli(
         capsys, "key", "generate", path, "--public", path + "2", status=2
     )
-    run_cli(capsys, "key", "generate", path, "--kind", "eddsa", "--public", path + ".pub")
+    run_cli(capsys, "key", "generate", path, "--kind", "eddsa")
     issue = ["ticket", "issue", "--key", path, "--peer"]
     assert "64 hex digits" in run_cli(capsys, *issue, "invalid", status=2)
     assert "90s, 15m, 6h or 30d" in run_cli(capsys, *issue, PEER, "--expires-in", "soon", status=2)
     assert "NAME=VALUE" in run_cli(capsys, *issue, PEER, "--claim", "x", status=2)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"no.\xff")))
+    assert "cannot parse the ticket" in run_cli(capsys, "ticket", "inspect", "-", status=1)
+    assert "is a file; pass the token itself" in run_cli(
+        capsys, "ticket", "inspect", path, status=1
+    )
