@@ -33,6 +33,7 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _COMMANDS: Final = {
     "backup": ("cluster.administration", "Back up a running group to FILE."),
     "cluster": ("cluster.up", "Run a local cluster to experiment with."),
+    "execute": ("cluster.calls", "Apply a command of your machine."),
     "key": ("key", "Manage group keys, credentials and ticket keys."),
     "kv": ("cluster.kv", "Read, write and watch the keys of a KeyValue group."),
     "leader": ("cluster.administration", "Transfer the leadership of a running group."),
@@ -44,11 +45,13 @@ _COMMANDS: Final = {
         "List, inspect and remove the members of a running group.",
     ),
     "node": ("node", "Run a node of the configured groups until SIGTERM or SIGINT."),
+    "query": ("cluster.calls", "Run a query of your machine."),
     "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
     "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
     "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
     "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
     "storage": ("storage", "List and test storage backends."),
+    "stream": ("cluster.stream", "List streams and print their items."),
     "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),
     "upgrade": ("cluster.administration", "Put a new state machine version in force."),
 }

@@ -8,13 +8,16 @@ A public stream works in the same way, with a key that every node of the network
 """
 
 import hmac
+from contextlib import suppress
 
+from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 from mosaik._util.validation import MAX_NAME
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.peer import PeerEntry
 
 
 class StreamKey:
@@ -34,6 +37,15 @@ class StreamKey:
 
     def announcement(self, name: str, producer: PeerId) -> bytes:
         return self._cipher.encrypt(name.encode().ljust(MAX_NAME), [producer])
+
+    def names_in(self, entry: PeerEntry) -> list[str]:
+        """Return the names of the streams with this key that a peer announces."""
+        names: list[str] = []
+        for announcement in entry.streams:
+            with suppress(InvalidTag):
+                padded = self._cipher.decrypt(announcement, [entry.peer])
+                names.append(padded.decode(errors="replace").rstrip())
+        return sorted(names)
 
     def proof(self, name: str, binding: bytes, *, by_producer: bool) -> bytes:
         """Prove knowledge of the key. The channel binding prevents replay, and the role reflection."""

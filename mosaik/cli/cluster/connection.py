@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import nullcontext, suppress
 from enum import IntEnum
 from functools import wraps
 from typing import Any, Final
 
 import click
 
-from mosaik.cli.config import load_config
+from mosaik.cli.config import load_config, load_machine
 from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
 from mosaik.cli.output import format_error, print_warning
 from mosaik.client import Client
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings, read_settings, select_group
 from mosaik.config import DEFAULT_GROUP, Config
+from mosaik.discovery import DiscoveryConfig
 from mosaik.errors import (
     AdminDisabled,
     ConfigError,
@@ -99,7 +102,7 @@ _SETTINGS: Final = {
 def with_operator(body: _Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with an `Operator` as its first argument."""
 
-    async def run(settings: Settings, group_id: str, **options: Any) -> int | None:
+    async def run(_: Config, settings: Settings, group_id: str, **options: Any) -> int | None:
         async with Operator(**settings, group=group_id) as operator:
             return await body(operator, **options)
 
@@ -109,7 +112,7 @@ def with_operator(body: _Body) -> Callable[..., int]:
 def with_client(body: _Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with a connected `KeyValue` client."""
 
-    async def run(settings: Settings, **options: Any) -> int | None:
+    async def run(_: Config, settings: Settings, **options: Any) -> int | None:
         try:
             async with Client(**settings, machine=KeyValue()) as client:
                 return await body(client, **options)
@@ -123,8 +126,62 @@ def with_client(body: _Body) -> Callable[..., int]:
     return _command(body, run)
 
 
+def with_machine(body: _Body) -> Callable[..., int]:
+    """Give a command the connection options, and call it with a client and the configured machine."""
+
+    async def run(config: Config, settings: Settings, **options: Any) -> int | None:
+        machine = load_machine(config)
+        try:
+            async with Client(**settings, machine=machine) as client:
+                return await body(client, machine, **options)
+        except GroupMismatch as error:
+            raise GroupMismatch(
+                "name the members' machine as package.module:name in the configuration file or in "
+                f"MOSAIK_GROUP__MACHINE. The member says: {error}"
+            ) from None
+
+    return _command(body, run)
+
+
+def with_node(body: _Body) -> Callable[..., int]:
+    """Give a command the connection options, and call it with a temporary node and the key."""
+
+    async def run(config: Config, addresses: Sequence[str], **options: Any) -> int | None:
+        from mosaik import GroupKey, Network
+
+        # A failed dial is reported as this command's error, and must not be logged as well.
+        logger = logging.getLogger("mosaik.discovery")
+        logger.addFilter(_is_not_about_a_dial)
+        click.get_current_context().call_on_close(lambda: logger.removeFilter(_is_not_about_a_dial))
+        path = config.group.key_file
+        shared = config.network.allow_group_access
+        key = GroupKey.from_file(path, allow_group_access=shared) if path else None
+        async with Network(
+            config.network.name,
+            identity=config.clients.identity_file,
+            allow_group_access=shared,
+            discovery=DiscoveryConfig(dial_timeout=config.clients.timeout),
+            config=Config(group=config.group),  # The directory and ports are the file's own node's.
+        ) as node:
+            for number, address in enumerate(addresses, 1):
+                with suppress(DialError) if number < len(addresses) else nullcontext():
+                    await node.discovery().sync_with(address)
+                    break
+            return await body(node, key, **options)
+
+    return _command(body, run, is_node=True)
+
+
+def _is_not_about_a_dial(record: logging.LogRecord) -> bool:
+    return not any(isinstance(each, DialError) for each in record.args or ())
+
+
 def _command(
-    body: _Body, run: Callable[..., Coroutine[Any, Any, int | None]], *, takes_id: bool = False
+    body: _Body,
+    run: Callable[..., Coroutine[Any, Any, int | None]],
+    *,
+    takes_id: bool = False,
+    is_node: bool = False,
 ) -> Callable[..., int]:
     @wraps(body)
     def command(config_file: str | None, group: str, **options: Any) -> int:
@@ -137,8 +194,8 @@ def _command(
                 config, options["group_id"] = select_group(config, group)
             else:
                 config = config.for_group(group)
-            settings = _read_settings(config, overrides)
-            return asyncio.run(run(settings, **options)) or Exit.OK
+            settings = (_read_addresses if is_node else _read_settings)(config, overrides)
+            return asyncio.run(run(config, settings, **options)) or Exit.OK
         except MosaikError as error:
             print_warning(format_error(error))
             return _STATUSES.get(type(error), Exit.FAILED)
@@ -149,6 +206,15 @@ def _command(
     for option in reversed(_OPTIONS):
         decorated = option(decorated)
     return decorated
+
+
+def _read_addresses(config: Config, overrides: dict[str, Any]) -> Sequence[str]:
+    network = config.network
+    own = () if overrides["network.bootstrap"] else network.advertise or [network.listen]
+    addresses = [each for each in (*own, *network.bootstrap) if each]
+    if not addresses or not network.name:
+        raise ConfigError("pass a node's file with --config, or --bootstrap and --network")
+    return addresses
 
 
 def _read_settings(config: Config, overrides: dict[str, Any]) -> Settings:

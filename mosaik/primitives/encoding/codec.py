@@ -168,6 +168,16 @@ def _json_converter(cls: Any) -> Convert | None:
     return to_wire(type_info(cls)) if is_record(cls) else None
 
 
+def _from_json(of: type[object], value: Any) -> Any:
+    if not issubclass(of, Digest):
+        return _from_plain(of, value)
+    # Users write an id in hexadecimal digits, and `to_json` writes it in Base64.
+    with suppress(TypeError, ValueError):
+        is_hex = len(value) == 64
+        return of.from_bytes(bytes.fromhex(value) if is_hex else msgspec.convert(value, bytes))
+    raise ValueError(f"Expected a {of.__name__} of 64 hexadecimal digits")
+
+
 def decode_json(encoded: bytes | msgspec.Raw, of: Any, class_name: str = "") -> Any:
     """Decode JSON as a value of any type that `Codec` supports.
 
@@ -175,7 +185,8 @@ def decode_json(encoded: bytes | msgspec.Raw, of: Any, class_name: str = "") -> 
     not a value of the type, or has a field that the type lacks.
     """
     wire = wire_type(union_member(of, class_name))
-    value, info = msgspec.json.decode(encoded, type=wire), inspect.type_info(wire)
+    value = msgspec.json.decode(encoded, type=wire, dec_hook=_from_json)
+    info = inspect.type_info(wire)
     if (unknown := UnknownFields(info)).are_possible:
         unknown.check(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
     convert = from_wire(info)

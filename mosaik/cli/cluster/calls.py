@@ -1,0 +1,118 @@
+"""``mosaik query`` and ``mosaik execute``: call the configured state machine with JSON arguments."""
+
+import asyncio
+import sys
+from typing import Any, Final
+
+import click
+import msgspec
+
+from mosaik._util.validation import did_you_mean
+from mosaik.cli.cluster.connection import with_machine
+from mosaik.cli.cluster.values import format_value
+from mosaik.cli.output import print_warning
+from mosaik.client import Client
+from mosaik.machines import StateMachine
+from mosaik.machines.calls import name_of
+from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.primitives.encoding.annotations import (
+    annotations_within,
+    bare_type,
+    bound_fields,
+    class_in,
+    union_members,
+)
+from mosaik.primitives.encoding.codec import decode_json
+from mosaik.primitives.encoding.records import is_model, is_record
+
+_json_option: Final = click.option(
+    "--json", "as_json", is_flag=True, help="Print the JSON on one line."
+)
+
+
+@click.command()
+@with_machine
+@click.argument("name")
+@click.argument("arguments", default="{}")
+@_json_option
+async def query(
+    client: Client[Any, Any, Any],
+    machine: StateMachine[Any, Any, Any],
+    name: str,
+    arguments: str,
+    as_json: bool,
+) -> None:
+    """Run the query NAME of the configured machine, and print its result as JSON.
+
+    ARGUMENTS is a JSON object, such as '{"seat": "A1"}'. The read is linearizable.
+    """
+    result = await client.query(_build(machine, "query", name, arguments))
+    click.echo(format_value(result, indent=None if as_json else 2))
+
+
+@click.command()
+@with_machine
+@click.argument("name")
+@click.argument("arguments", default="{}")
+@_json_option
+@click.option("--idempotency-key", metavar="KEY", help="A repeat with KEY gets the first result.")
+async def execute(
+    client: Client[Any, Any, Any],
+    machine: StateMachine[Any, Any, Any],
+    name: str,
+    arguments: str,
+    as_json: bool,
+    idempotency_key: str | None,
+) -> None:
+    """Apply the command NAME of the configured machine exactly once, and print its result as JSON.
+
+    ARGUMENTS is a JSON object, such as '{"seat": "A1", "who": "ann"}'.
+    """
+    command = _build(machine, "execute", name, arguments)
+    try:
+        applied = await client.execute(command, idempotency_key=idempotency_key)
+    except asyncio.CancelledError:
+        print_warning(
+            "interrupted; the command may still be applied, so check before you repeat it"
+        )
+        raise
+    click.echo(format_value(applied.result, indent=None if as_json else 2))
+
+
+def _by_name(of: Any) -> dict[str, Any]:
+    """Return the members of a command or query type that a client can submit."""
+    records = (it for it in union_members(of) if is_record(class_in(it)))
+    return {name_of(class_in(it)): bare_type(it) for it in records if class_in(it) is not FireTimer}
+
+
+def _build(machine: StateMachine[Any, Any, Any], verb: str, name: str, arguments: str) -> Any:
+    """Create the request that ``mosaik VERB NAME ARGUMENTS`` submits."""
+    by_verb = {"execute": _by_name(machine.command_type), "query": _by_name(machine.query_type)}
+    calls = by_verb.pop(verb)
+    if name not in calls:
+        other_verb, other_calls = by_verb.popitem()
+        if name in other_calls:
+            remedy = f"use `mosaik {other_verb} {name}`"
+        elif calls:
+            remedy = did_you_mean(name, calls)
+        else:
+            remedy = f"the machine has no named method or class to {verb}; use a Client"
+        raise click.BadParameter(remedy, param_hint=f"NAME {name!r}")
+    fields = {each.name: each.annotation for each in bound_fields(calls[name])}
+    try:
+        given = msgspec.json.decode(arguments, type=dict[str, msgspec.Raw])
+        values = {key: _argument(key, text, fields.get(key, Any)) for key, text in given.items()}
+        return class_in(calls[name])(**values)
+    except (ValueError, TypeError, RecursionError) as error:
+        takes = f"{name} takes a JSON object with: {', '.join(fields) or 'no keys'}"
+        raise click.BadParameter(f"{error}\n{takes}", param_hint="ARGUMENTS") from error
+
+
+def _argument(name: str, text: msgspec.Raw, of: Any) -> Any:
+    try:
+        # A model's validators and default factories run only at the caller, which is this process.
+        if any(is_model(part) for _, part in annotations_within(of)):
+            return sys.modules["pydantic"].TypeAdapter(of).validate_json(bytes(text))
+        return decode_json(text, of)
+    except ValueError as error:
+        raise ValueError(f"{name}: {error}") from error
