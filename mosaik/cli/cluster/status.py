@@ -1,16 +1,20 @@
 """``mosaik status``: the health of a group at a glance."""
 
 import asyncio
+import sys
 import time
-from typing import Final
+from typing import Final, NoReturn
 
 import click
+import msgspec
 
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option
 from mosaik.cli.output import (
+    format_error,
     format_members,
     format_problems,
+    print_lines,
     print_result,
     print_warning,
     printable,
@@ -19,12 +23,15 @@ from mosaik.client.operator import Operator
 from mosaik.errors import DialError
 from mosaik.groups.status import GroupReport
 
+#: Seconds between two reports of ``--watch``.
+_WATCH_INTERVAL: Final = 1.0
 #: Seconds between two checks of ``--wait``.
 _WAIT_INTERVAL: Final = 0.25
 
 
 @click.command()
 @with_operator
+@click.option("--watch", is_flag=True, help="Repeat every second until interrupted.")
 @click.option(
     "--wait",
     metavar="SECONDS",
@@ -35,19 +42,25 @@ _WAIT_INTERVAL: Final = 0.25
     "--voters", metavar="N", type=click.IntRange(1), help="With --wait, require at least N voters."
 )
 @json_option
-async def status(operator: Operator, wait: float | None, voters: int | None, as_json: bool) -> int:
+async def status(
+    operator: Operator, watch: bool, wait: float | None, voters: int | None, as_json: bool
+) -> int:
     """Show a group's members, their lag, and any problems.
 
     The report comes from the leader, or from another member if no leader answers. LAG is the number of
     committed entries that a member lacks. VERSION is that of mosaik, and CODE that of the state machine.
 
-    Exits with status 1 if the group has no quorum.
+    Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
     and every member has caught up.
     """
+    if watch and wait is not None:
+        raise click.UsageError("pass either --watch or --wait, not both")
     if voters is not None and wait is None:
         raise click.UsageError("--voters needs --wait; use --wait 0 to check once")
+    if watch:
+        await _watch(operator, as_json=as_json)
     if wait is None:
         report, obstacle = await operator.status(), None
     else:
@@ -94,6 +107,25 @@ def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
         if any(each is not None and each < target for each in (member.match_index, member.applied)):
             return f"The member {member.peer[:10]} has not caught up. Wait longer."
     return None
+
+
+async def _watch(operator: Operator, *, as_json: bool) -> NoReturn:
+    """Print reports forever. Only the first must succeed, so that the watch outlasts an outage."""
+    report: GroupReport | DialError = await operator.status()
+    while True:
+        if sys.stdout.isatty() and not as_json:
+            click.clear()
+        if isinstance(report, DialError):
+            print_warning(format_error(report))
+        elif as_json:
+            click.echo(msgspec.json.encode(report))
+        else:
+            print_lines([time.strftime("%H:%M:%S"), *_lines(report), ""])
+        await asyncio.sleep(_WATCH_INTERVAL)
+        try:
+            report = await operator.status()
+        except DialError as error:
+            report = error
 
 
 def _lines(report: GroupReport) -> list[str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import AsyncMock
 
+import click
 import pytest
 from click.shell_completion import ShellComplete
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from mosaik import Group, GroupKey, Network, Operator
 from mosaik.cli import main
 from mosaik.cli.app import cli
 from mosaik.coordination import KV, Lock
+from mosaik.errors import DialError
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value import Acquire
 from mosaik.testing import free_ports
@@ -65,11 +67,25 @@ async def shell(
             yield Shell(network, group, capsysbinary)
 
 
+async def test_status_with_watch_outlasts_an_outage(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    report = await shell.group.inspect()
+    replies = [report, DialError("no member answers"), report, click.Abort()]
+    monkeypatch.setattr("mosaik.client.operator.Operator.status", AsyncMock(side_effect=replies))
+    monkeypatch.setattr("mosaik.cli.cluster.status._WATCH_INTERVAL", 0)
+    assert await asyncio.to_thread(main, ["status", "--watch"]) == 130
+    out, err = shell.capture.readouterr()
+    assert out.count(b"commit index") == 2
+    assert err == b"mosaik: no member answers\n"
+
+
 async def test_status_with_wait_fails_until_the_group_has_enough_voters(shell: Shell) -> None:
     assert "healthy" in await shell.run("status --wait 30 --voters 1")
     assert await asyncio.to_thread(main, ["status", "--wait", "0", "--voters", "2"]) == 1
     assert b"not healthy after 0 s: It has 1 of 2 voters" in shell.capture.readouterr().err
     assert "needs --wait" in await shell.run("status --voters 2", 2)
+    assert "not both" in await shell.run("status --wait 1 --watch", 2)
 
 
 @pytest.mark.parametrize("index", ["match_index", "applied"])

@@ -166,12 +166,13 @@ async def test_cluster_up_serves_the_commands_and_cleans_up(
         with await asyncio.to_thread(urlopen, url, b"{}") as reply:
             assert "node1" in [each.get("name") for each in json.load(reply)["members"]]
 
-        assert await run("status") == 0
-        for node in nodes[1:]:
-            os.kill(int(node[3]), signal.SIGKILL)
-        while (status := await run("status")) == 0:
-            pass
-        assert status == 1
+        async with mosaik("status", "--watch", "--json", "--config", str(config)) as watch:
+            assert json.loads(await read_line(watch))["has_quorum"]
+            for node in nodes[1:]:
+                os.kill(int(node[3]), signal.SIGKILL)
+            while json.loads(await read_line(watch))["has_quorum"]:
+                pass
+        assert await run("status") == 1
         assert "NO QUORUM" in capsys.readouterr().out
         assert await run("member", "inspect", nodes[0][4]) == 1
         assert "critical:" in capsys.readouterr().out
