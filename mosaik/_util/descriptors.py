@@ -29,13 +29,14 @@ import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
-from threading import RLock
 from typing import Any, Final
 from weakref import WeakSet
 
+from mosaik._util.gevent import native_rlock, unpatched
+
 #: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
 #: Reentrant, because a signal handler may fork.
-tracking: Final = RLock()
+tracking: Final = native_rlock()
 
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 _files: Final[dict[object, Callable[[Path], bool]]] = {}
@@ -49,7 +50,7 @@ def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
     Pass `IPPROTO_TCP` as the protocol of a TCP socket. Only then does asyncio disable Nagle's algorithm.
     """
     with tracking:
-        made = socket.socket(family, socket.SOCK_STREAM, protocol)
+        made: socket.socket = unpatched(socket, "socket")(family, socket.SOCK_STREAM, protocol)
         track_socket(made.fileno())
     made.setblocking(False)
     return made
@@ -116,6 +117,7 @@ def _unshare(loop: Any) -> None:
     asyncio has no public API for this. Other loops are left unchanged.
     """
     poller = getattr(getattr(loop, "_selector", None), "_selector", None)
+    # gevent removes `select.epoll`.
     if poller is not None and type(poller).__name__ == "epoll" and not poller.closed:
         with type(poller)() as private:
             os.dup2(private.fileno(), poller.fileno(), inheritable=False)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import selectors
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
+from threading import Condition
 from typing import Any, ParamSpec, TypeVar
 
+from mosaik._util.gevent import has_gevent, native_rlock, unpatched
 from mosaik.errors import ConfigError
 
 T = TypeVar("T")
@@ -19,7 +22,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     try:
         import uvloop
     except ImportError:
-        return asyncio.SelectorEventLoop()
+        return asyncio.SelectorEventLoop(unpatched(selectors, "DefaultSelector")())
     return uvloop.new_event_loop()
 
 
@@ -63,15 +66,19 @@ class LastingExecutor(ThreadPoolExecutor):
 
     Python shuts all pools down at that moment, although other threads may go on using
     `mosaik.blocking`, and nodes have yet to be closed. Each function then gets a thread of its own.
+    The same holds under gevent, where the pool would start greenlets that never run.
     """
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         try:
-            return super().submit(fn, *args, **kwargs)
+            if not has_gevent():
+                return super().submit(fn, *args, **kwargs)
         except RuntimeError as error:
             if "interpreter shutdown" not in str(error):
                 raise
         future: Future[T] = Future()
+        # Two native threads use the future, so its lock must not be gevent's.
+        future._condition = Condition(native_rlock())
         future.set_running_or_notify_cancel()
 
         def run() -> None:
@@ -81,7 +88,7 @@ class LastingExecutor(ThreadPoolExecutor):
                 future.set_exception(error)
 
         try:
-            _thread.start_new_thread(run, ())
+            unpatched(_thread, "start_new_thread")(run, ())
         except RuntimeError:  # Some versions of Python start no thread during the exit.
             run()
         return future

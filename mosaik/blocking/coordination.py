@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik import coordination as aio
+from mosaik._util.gevent import caller_liveness
 from mosaik.blocking.client import Client
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import Handle, call, iterate, read, unwrap, waits
@@ -195,14 +196,16 @@ class LockLease(Lease):
 
 def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]]) -> L:
     """Obtain a lease that is released if the caller is interrupted, or when the interpreter exits."""
-    holder, thread = threading.current_thread(), current()
+    is_daemon = threading.current_thread().daemon  # True in a spawned greenlet too.
+    is_running = caller_liveness()
+    thread = current()
 
     async def work(wrapped: A) -> L:
         lease = await acquire(wrapped)
 
         async def release_at_exit() -> None:
             # A daemon thread may still be in its critical section, so its lease has to expire.
-            if not (holder.daemon and holder.is_alive()):
+            if not (is_daemon and is_running()):
                 await lease.release()
 
         thread.at_exit[id(lease)] = release_at_exit

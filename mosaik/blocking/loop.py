@@ -15,6 +15,9 @@ loop's thread holds, for example inside OpenSSL. The child gets a new `LoopThrea
 the parent's, because finalizing those tasks would run their cleanup code. `mosaik._util.descriptors`
 takes the parent's sockets away from the child.
 
+*gevent.* The loop's thread is always a native one, and a caller waits without blocking other greenlets.
+See `mosaik._util.gevent`.
+
 *Exit.* After the last non-daemon thread has ended, the unfinished calls are cancelled, and the open
 resources are closed, newest first.
 """
@@ -27,14 +30,13 @@ import atexit
 import ctypes
 import logging
 import os
-import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from mosaik._util.descriptors import track_loop
+from mosaik._util.gevent import Latch, forward_logs, has_gevent, native_rlock, unpatched
 from mosaik._util.loops import LastingExecutor, new_event_loop
 from mosaik.errors import ConfigError, GroupTerminated
 
@@ -48,20 +50,6 @@ _FORK_WAIT: Final = 1.0
 _EXIT_WAIT: Final = 15.0
 
 
-class _Latch:
-    """A one-time event for one waiter. Unlike a `threading.Event`, it survives any interruption."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._lock.acquire()
-
-    def set(self) -> None:
-        self._lock.release()
-
-    def wait(self, timeout: float | None = None) -> None:
-        self._lock.acquire(timeout=-1 if timeout is None else timeout)
-
-
 class LoopThread:
     """An event loop in a background thread. `current` returns the one of this process."""
 
@@ -69,11 +57,11 @@ class LoopThread:
         #: For each open resource, the function that closes it when the interpreter exits.
         self.at_exit: Final[dict[object, Callable[[], Awaitable[object]]]] = {}
         #: For each thread that is forking, the event that ends its pause of the loop.
-        self._pauses: Final[dict[int, _Latch]] = {}
+        self._pauses: Final[dict[int, Latch]] = {}
         #: The native id of the loop's thread, while it runs.
         self._thread: int | None = None
-        self._ended: Final = _Latch()
-        self._starting: Final = threading.RLock()
+        self._ended: Final = Latch()
+        self._starting: Final = native_rlock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: Final[set[asyncio.Task[Any]]] = set()
         self._is_exiting = False
@@ -88,7 +76,7 @@ class LoopThread:
         `undo` is called with the result if the caller was interrupted too late to cancel `work`.
 
         Raises:
-            ConfigError: The caller runs on this loop, and would wait for itself. Or gevent is in use.
+            ConfigError: The caller runs on this loop, and would wait for itself.
             GroupTerminated: The interpreter is exiting. A daemon thread gets `SystemExit` instead,
                 which ends it silently.
         """
@@ -99,7 +87,7 @@ class LoopThread:
         except BaseException:
             if not self._is_exiting:
                 with suppress(Exception):
-                    _complete(call.abandon(undo), loop, _CLEANUP_WAIT)
+                    _complete(lambda: call.abandon(undo), loop, _CLEANUP_WAIT)
             raise
         assert call.task is not None
         if self._is_exiting:
@@ -108,14 +96,8 @@ class LoopThread:
 
     def finish(self, work: Callable[[], Awaitable[object]]) -> None:
         """Like `run`, for work that releases something. An interruption does not cancel it."""
-        if self._is_exiting:
-            return
-
-        async def complete() -> None:
-            await work()
-
-        loop = self._running_loop()
-        _complete(complete(), loop).result()
+        if not self._is_exiting:
+            _complete(work, self._running_loop())
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the interpreter exits. Call this on the loop."""
@@ -124,17 +106,14 @@ class LoopThread:
         task.add_done_callback(self._tasks.discard)
         return task
 
+    def _is_on_loop(self) -> bool:
+        return threading.get_native_id() == self._thread
+
     def _running_loop(self) -> asyncio.AbstractEventLoop:
-        if threading.get_native_id() == self._thread:
+        if self._is_on_loop():
             raise ConfigError(
                 "a blocking handle was used on mosaik's own event loop, for example in a state "
                 "machine or a ticket function, where it would wait forever. Call it from another thread"
-            )
-        # The loop's thread would be a greenlet, which renews no lease while another one computes.
-        if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_anything_patched():
-            raise ConfigError(
-                "mosaik.blocking cannot run in a process that gevent has patched; use threads or "
-                "processes, such as gunicorn's gthread or sync worker"
             )
         if self._is_exiting:
             raise _exit_error()
@@ -144,7 +123,9 @@ class LoopThread:
                 loop.set_default_executor(LastingExecutor(thread_name_prefix="mosaik"))
                 track_loop(loop)
                 self._loop = loop
-                _thread.start_new_thread(self._serve, (loop,))
+                unpatched(_thread, "start_new_thread")(self._serve, (loop,))
+                if has_gevent():  # No greenlet runs during the exit.
+                    forward_logs(lambda: self._is_on_loop() and not self._is_exiting)
             return self._loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -161,15 +142,16 @@ class LoopThread:
         caller = threading.get_native_id()
         if self._loop is None or caller == self._thread:
             return
-        paused, resumed = _Latch(), self._pauses.setdefault(caller, _Latch())
+        paused = Latch()
+        resumed = self._pauses.setdefault(caller, Latch())
 
         def hold() -> None:
             paused.set()
-            resumed.wait()
+            resumed.block()
 
         with suppress(RuntimeError):  # The loop has just been closed.
             self._loop.call_soon_threadsafe(hold)
-            paused.wait(_FORK_WAIT)
+            paused.block(_FORK_WAIT)
 
     def resume(self) -> None:
         """End the calling thread's pause, even if the loop has not reached it yet."""
@@ -181,7 +163,7 @@ class LoopThread:
         self._is_exiting = True
         if self._loop is not None and not self._loop.is_closed():
             asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop)
-            self._ended.wait(_EXIT_WAIT)
+            self._ended.block(_EXIT_WAIT)
 
     async def _shut_down(self) -> None:
         closers = list(self.at_exit.values())
@@ -206,7 +188,7 @@ class _Call(Generic[T]):
         self._work = work
         self._spawn = spawn
         self.task: asyncio.Task[T] | None = None
-        self.finished: Final = _Latch()
+        self.finished: Final = Latch()
 
     def start(self) -> None:
         self.task = self._spawn(self._perform())
@@ -223,13 +205,18 @@ class _Call(Generic[T]):
 
 
 def _complete(
-    work: Coroutine[Any, Any, None], loop: asyncio.AbstractEventLoop, timeout: float | None = None
-) -> Future[None]:
-    """Run a coroutine that nothing cancels, and wait for it."""
-    future, done = asyncio.run_coroutine_threadsafe(work, loop), _Latch()
-    future.add_done_callback(lambda _: done.set())
-    done.wait(timeout)
-    return future
+    work: Callable[[], Awaitable[object]],
+    loop: asyncio.AbstractEventLoop,
+    timeout: float | None = None,
+) -> None:
+    """Run work that no interruption cancels, and wait for it. Raise its error if it fails in time."""
+    call = _Call(work, asyncio.create_task)
+    loop.call_soon_threadsafe(call.start)
+    call.finished.wait(timeout)
+    if call.task is not None and call.task.done():
+        if call.task.cancelled():  # Only the exit cancels it.
+            raise _exit_error()
+        call.task.result()
 
 
 async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:

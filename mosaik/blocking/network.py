@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
 from mosaik import network as aio
+from mosaik._util.gevent import has_gevent
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import (
     Attribute,
@@ -22,6 +23,7 @@ from mosaik.blocking.handle import (
 from mosaik.blocking.loop import current
 from mosaik.blocking.streams import Streams
 from mosaik.config import DEFAULT_GROUP, Config
+from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
@@ -78,7 +80,16 @@ class Network(Closing[aio.Network]):
     renew_tickets = reads(aio.Network.renew_tickets)
 
     def start(self) -> None:
-        """Load the identity, listen for connections and start discovery. ``with`` calls this."""
+        """Load the identity, listen for connections and start discovery. ``with`` calls this.
+
+        Raises:
+            ConfigError: gevent has patched the process. The other errors are those of `mosaik.Network.start`.
+        """
+        if has_gevent():  # The threads of the stores would be greenlets, which never run.
+            raise ConfigError(
+                "a node cannot run in a process that gevent has patched. Run it as "
+                "`mosaik node`, and use a Client here"
+            )
         network = unwrap(self)
         current().at_exit[id(network)] = network.close
         call(self, aio.Network.start, undo=lambda _: network.close())

@@ -26,6 +26,7 @@ from importlib.util import find_spec
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
+from mosaik._util.gevent import has_gevent
 from mosaik._util.loops import run_to_completion
 from mosaik._util.pacing import PacedSelector
 from mosaik.errors import ConfigError, NetworkError
@@ -79,6 +80,10 @@ class Mdns:
 
         Call `stop` or `close` afterwards, also if this raises `NetworkError`.
         """
+        if has_gevent():  # The thread would be a greenlet, inside the caller's event loop.
+            raise NetworkError(
+                "cannot use mDNS in a process that gevent has patched; use bootstrap addresses"
+            )
         notify = partial(asyncio.get_running_loop().call_soon_threadsafe, on_change)
 
         def run() -> None:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
+from mosaik._util.gevent import unpatched
 from mosaik._util.loops import LastingExecutor
 from mosaik.transport.address import HostPort
 
@@ -46,5 +47,5 @@ class Resolver:
 
 
 def _getaddrinfo(address: HostPort) -> list[str]:
-    results = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    results = unpatched(socket, "getaddrinfo")(address.host, address.port, type=socket.SOCK_STREAM)
     return [str(sockaddr[0]) for *_, sockaddr in results]

@@ -30,13 +30,13 @@ import logging
 import random
 import select
 import socket
+import ssl  # gevent warns about a module that imports `SSLContext` itself.
 import sys
 from collections import Counter
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from ipaddress import ip_address
-from ssl import SSLContext, SSLError
 from typing import Final
 
 from mosaik._util.descriptors import new_socket
@@ -185,7 +185,7 @@ class _Accepted(Connection):
             super().data_received(data)
 
 
-def metered(context: SSLContext, budget: Budget) -> SSLContext:
+def metered(context: ssl.SSLContext, budget: Budget) -> ssl.SSLContext:
     """Charge a context's handshakes, whose cost depends on the key exchange that the peer picks."""
 
     class Metered(RecordReader):
@@ -244,8 +244,8 @@ class TlsTransport:
         self._announced: AnnouncedAddresses | None = None
         self._secret = secret
         #: Created by `start`, because a client never listens.
-        self._server_context: SSLContext | None = None
-        self._stranger_context: SSLContext | None = None
+        self._server_context: ssl.SSLContext | None = None
+        self._stranger_context: ssl.SSLContext | None = None
         self._budget = Budget(STRANGER_BURST)
         self._stranger_turn = asyncio.Lock()
         self._badge_turn = asyncio.Semaphore(_HANDSHAKE_BATCH)
@@ -351,7 +351,7 @@ class TlsTransport:
 
     async def _wait_for_turn(
         self, sock: socket.socket, connection: _Accepted, has_badge: bool | None
-    ) -> SSLContext | None:
+    ) -> ssl.SSLContext | None:
         """Wait until a handshake may start. ``has_badge`` is None if the peer has sent nothing yet."""
         if has_badge is None:
             await _readable(sock)
@@ -460,7 +460,7 @@ class TlsTransport:
             try:
                 try:
                     link = await dial(self._client_context)
-                except (SSLError, ConnectionResetError):  # The peer may forbid X25519.
+                except (ssl.SSLError, ConnectionResetError):  # The peer may forbid X25519.
                     link = await dial(self._fallback_context)
             except (OSError, ValueError, DialError, LinkClosed, ProtocolViolation) as error:
                 failures[str(host)] = handshake_error(error)
@@ -483,7 +483,7 @@ class TlsTransport:
         return found.result()
 
     @cached_property
-    def _fallback_context(self) -> SSLContext:
+    def _fallback_context(self) -> ssl.SSLContext:
         return client_context(self._secret)
 
     async def _dial_host(
@@ -493,7 +493,7 @@ class TlsTransport:
         expect: PeerId | None,
         avoid: Container[PeerId],
         deadline: float,
-        context: SSLContext,
+        context: ssl.SSLContext,
     ) -> Link:
         links: list[TlsLink] = []
         ours = Hello.fresh(self._network, protocol)

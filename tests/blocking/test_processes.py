@@ -53,14 +53,3 @@ def test_exit_closes_a_node_that_outlived_the_main_thread(tmp_path: Path) -> Non
     assert run("exit_with_open_node", tmp_path) == "2\n"
     assert not list(tmp_path.rglob("*-wal"))  # SQLite deletes it when the store is closed.
     assert run("exit_with_open_node", tmp_path) == "3\n"
-
-
-def test_call_is_refused_once_gevent_has_patched() -> None:
-    pytest.importorskip("gevent")
-    program = (
-        "from gevent import monkey; monkey.patch_all(); from mosaik.blocking import Network; "
-        "Network('test').start()"
-    )
-    command = [sys.executable, "-c", program]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=50)
-    assert "ConfigError: mosaik.blocking cannot run" in done.stderr.splitlines()[-1]

@@ -1,0 +1,103 @@
+"""Native threads and cooperative waits in a program that gevent has patched.
+
+gevent turns `threading.Thread` into a greenlet. The event loop must not be one: it would survive a fork,
+stop whenever a caller computes, and appear to all other greenlets as their own running loop. So
+the loop uses the originals of whatever gevent replaces, and only its callers use gevent. A program may be
+patched at any time, so nothing here is decided on import.
+"""
+
+import _thread
+import logging
+import sys
+import threading
+from collections.abc import Callable
+from importlib import import_module
+from types import ModuleType
+from typing import Any, Final
+
+#: The loggers that a client's event loop writes to. A filter does not apply to a logger's children.
+_LOGGERS: Final = ("asyncio", "mosaik.client", "mosaik.tickets", "mosaik.transport")
+
+
+def has_gevent() -> bool:
+    """Return True if gevent has patched this process."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_anything_patched())
+
+
+def unpatched(module: ModuleType, name: str) -> Any:
+    """Return the original of a module's attribute."""
+    if has_gevent():
+        return sys.modules["gevent.monkey"].get_original(module.__name__, name)
+    return getattr(module, name)
+
+
+def native_rlock() -> _thread.RLock:
+    """Return a reentrant lock that native threads can share, whenever gevent patches the process."""
+    lock: _thread.RLock = unpatched(_thread, "RLock")()
+    return lock
+
+
+def caller_liveness() -> Callable[[], bool]:
+    """Return a function that tells whether the calling thread or greenlet is still running."""
+    if not has_gevent():
+        return threading.current_thread().is_alive
+    # The thread object of a greenlet stays alive forever.
+    greenlet = import_module("gevent").getcurrent()
+    return lambda: not greenlet.dead
+
+
+def forward_logs(when: Callable[[], bool]) -> None:
+    """Let a greenlet of the calling thread handle each record that is logged while `when` is true.
+
+    The application's log handlers use gevent's locks and sockets, which belong to this thread.
+    """
+    gevent = import_module("gevent")
+    hub = gevent.get_hub()
+
+    def forward(record: logging.LogRecord) -> bool:
+        if not when():
+            return True
+        hub.loop.run_callback_threadsafe(gevent.spawn, handle, record)
+        return False
+
+    def handle(record: logging.LogRecord) -> None:
+        logging.getLogger(record.name).handle(record)
+
+    for name in _LOGGERS:
+        logging.getLogger(name).filters.insert(0, forward)
+
+
+class Latch:
+    """An event that any thread sets once, and that its creator waits for.
+
+    Unlike a `threading.Event`, it survives any interruption.
+    """
+
+    def __init__(self) -> None:
+        self._lock = unpatched(_thread, "allocate_lock")()
+        self._lock.acquire()
+        self._wake: Callable[[], None] | None = None
+
+    def set(self) -> None:
+        self._lock.release()
+        if (wake := self._wake) is not None:
+            wake()
+
+    def block(self, timeout: float | None = None) -> None:
+        """Stop the calling thread with all its greenlets, for at most ``timeout`` seconds."""
+        self._lock.acquire(timeout=-1 if timeout is None else timeout)
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Like `block`, but let other greenlets run."""
+        if not has_gevent():
+            self.block(timeout)
+            return
+        woken = import_module("gevent.event").Event()
+        hub = import_module("gevent").get_hub()
+        # Without an active watcher, the hub would report this wait as a deadlock.
+        with hub.loop.async_() as keep_alive:
+            keep_alive.start(lambda: None)
+            self._wake = lambda: hub.loop.run_callback_threadsafe(woken.set)
+            if self._lock.locked():
+                woken.wait(timeout)
