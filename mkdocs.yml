@@ -104,6 +104,7 @@ nav:
       - reference/etcd.md
       - reference/network.md
       - reference/compatibility.md
+      - reference/rust-crate.md
       - reference/simulator.md
       - reference/benchmarks.md
       - Python API:
