@@ -46,10 +46,12 @@ def name(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
+@pytest.mark.slow
 def test_every_module_has_a_docstring() -> None:
     assert [name(path) for path in library() if not ast.get_docstring(parsed(path))] == []
 
 
+@pytest.mark.slow
 def test_only_documented_modules_define_all() -> None:
     pages = "".join(path.read_text() for path in tracked("docs/reference/api/*.md"))
     documented = {"mosaik", *(each.replace(".", "/") for each in re.findall(r"::: (\S+)", pages))}

@@ -37,6 +37,7 @@ def test_wheel_registers_the_backends_and_the_command(wheel: zipfile.ZipFile) ->
         assert f"\n{scheme} = mosaik.storage." in text
 
 
+@pytest.mark.slow
 def test_wheel_works_without_extras(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
     """With the drivers hidden, the backend list says how to install each."""
     wheel.extractall(tmp_path)

@@ -33,6 +33,7 @@ def test_forked_child_is_refused_the_parents_node(tmp_path: Path) -> None:
     run("fork_with_node", tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_forked_child_inherits_no_lock_of_the_running_callback(loop: str) -> None:
     pytest.importorskip(loop)

@@ -136,6 +136,7 @@ def test_node_reports_bad_configuration_in_one_line(
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_full_standard_output_is_reported_in_one_line(unbuffered: str) -> None:
     with open("/dev/full", "w") as full:

@@ -63,6 +63,7 @@ def test_pipelined_commands_stay_in_order_while_client_moves_to_leader() -> None
         assert process.client.member == cluster.leader.peer_id
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("applied", [1, 600])
 def test_batches_that_lose_their_leader_halfway_are_applied_once_and_in_order(applied: int) -> None:
     with with_clients() as (cluster, clients):
@@ -120,6 +121,7 @@ def test_reader_writes_nothing_and_closed_writer_leaves_no_results() -> None:
         assert clients.cached_results(leader) == 0
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["crash", "pause", "isolate"])
 def test_client_that_knew_only_the_failed_leader_continues_soon(fault: str) -> None:
     with with_clients() as (cluster, clients):
@@ -273,6 +275,7 @@ def count_through_faults(seed: int, faults: int) -> list[int]:
         return results
 
 
+@pytest.mark.slow
 def test_simulation_with_clients_is_deterministic() -> None:
     assert count_through_faults(2, 2) == count_through_faults(2, 2)
 

@@ -99,6 +99,7 @@ ATTACKS = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("frames", ATTACKS.values(), ids=list(ATTACKS))
 async def test_hostile_client_is_dropped_and_others_are_served(frames: Sequence[bytes]) -> None:
     async with member(Counter(), LIMITS) as node, node.client(Counter()) as client:

@@ -84,6 +84,7 @@ def slow(load: Load) -> object:
     return pytest.param(load, marks=pytest.mark.slow)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("load", [many_writes, huge_write, huge_event, slow(huge_reads)])
 def test_client_keeps_lock_and_connection_through_its_own_bulk(
     load: Load, monkeypatch: pytest.MonkeyPatch

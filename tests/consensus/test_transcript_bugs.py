@@ -73,6 +73,7 @@ CASES: list[tuple[str, Callable[[pytest.MonkeyPatch], None], Property, Property]
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "plant", "early", "guarantee"), CASES, ids=[case[0] for case in CASES]
 )

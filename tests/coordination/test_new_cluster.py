@@ -97,6 +97,7 @@ async def site(tmp_path: Path, way: str) -> AsyncIterator[Site]:
     await site.stop()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("way", ALL)
 async def test_lease_is_lost_at_first_contact_with_next_cluster_and_is_not_alive_there(
     site: Site,
@@ -121,6 +122,7 @@ async def test_lease_is_lost_at_first_contact_with_next_cluster_and_is_not_alive
         assert (await group.execute(Renew(new))).result
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("way", CONTINUED)
 async def test_inherited_lease_keeps_lock_and_keys_until_it_expires(site: Site) -> None:
     group = await site.start()
@@ -200,6 +202,7 @@ async def test_idempotency_key_outlasts_its_cluster(site: Site) -> None:
     assert (repeat, repeat.result) == (first, first.result)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("way", CONTINUED)
 async def test_member_that_joins_or_leaves_new_cluster_keeps_its_leases_and_revision(
     site: Site, tmp_path: Path

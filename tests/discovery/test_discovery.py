@@ -97,6 +97,7 @@ async def test_chain_of_bootstrap_addresses_connects_all_nodes(net: Net) -> None
     await until(lambda: all(len(node.discovery.catalog()) == 5 for node in nodes))
 
 
+@pytest.mark.slow
 async def test_large_network_has_bounded_neighbours_and_full_catalogs(net: Net) -> None:
     nodes = await net.full(24, min_neighbours=3, max_neighbours=6)
     # At most six accepted links, plus three dialled ones and the bootstrap address.

@@ -295,6 +295,7 @@ def has_entries(node: Node, updates: set[bytes]) -> bool:
     return updates.issubset(node.discovery._table.raws())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("paced", [True, False])
 async def test_node_forwarding_flood_stays_within_rate_limit(
     net: Net, monkeypatch: pytest.MonkeyPatch, paced: bool
@@ -517,6 +518,7 @@ def is_flooded(node: Node) -> bool:
     return len(node.discovery.catalog()) > 50 and not node.discovery._gossip._work
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("limits", [{"max_peers": 100}, {"max_bytes": 20_000}])
 async def test_flooded_catalog_still_admits_neighbours(net: Net, limits: dict[str, Any]) -> None:
     from tests.discovery.conftest import Attacker

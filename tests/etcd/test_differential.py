@@ -43,6 +43,7 @@ async def replay(directory: Path) -> str:
         return (await client.communicate())[0].decode()
 
 
+@pytest.mark.slow
 async def test_member_gives_the_recorded_replies_of_etcd(tmp_path: Path) -> None:
     report = await replay(tmp_path)
     assert report == "0 differences\n", report

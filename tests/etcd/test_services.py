@@ -52,6 +52,7 @@ async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path) 
             assert reply.kvs[0].value == b"new"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_write_in_flight_at_a_failover_is_applied_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_tls: bool

@@ -56,6 +56,7 @@ def allocate_requested_size(data: bytes) -> int:
     return len(bytearray(int.from_bytes(data, "big")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("check", "data", "expected"),
     [
@@ -106,5 +107,6 @@ def test_fuzzer_finds_planted_bug_and_prints_replay_command(how: str) -> None:
     assert command.startswith("python -m tests.fuzz planted --input 92cf"), command
 
 
+@pytest.mark.slow
 def test_input_option_replays_one_input() -> None:
     assert run("-m", "tests.fuzz", "bond", "--input", "9101").returncode == 0

@@ -50,6 +50,7 @@ def deafen(cluster: Cluster, node: SimNode) -> Callable[[], None]:
     return cluster.world.network.partition(others, [node.peer_id], one_way=True)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("delay", [0.0, 0.01, 0.03])
 def test_commands_in_flight_when_the_leader_crashes_are_applied_once_in_order(delay: float) -> None:
     with simulated(Counter) as cluster:
@@ -63,6 +64,7 @@ def test_commands_in_flight_when_the_leader_crashes_are_applied_once_in_order(de
         assert (before.result().result, batch.result().results) == (1, list(range(2, 602)))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("snapshot_entries", [0, 10], ids=["log", "snapshot"])
 def test_command_whose_reply_is_lost_gets_its_result(snapshot_entries: int) -> None:
     with simulated(Counter, snapshot_entries=snapshot_entries) as cluster:

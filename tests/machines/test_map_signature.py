@@ -224,6 +224,7 @@ def test_signatures_are_pinned() -> None:
     assert signatures() == GOLDEN
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", ["1", pytest.param("2", marks=pytest.mark.slow)])
 def test_signatures_ignore_hash_seed_and_stripped_docstrings(seed: str) -> None:
     program = "import test_map_signature as t; print(t.signatures())"

@@ -32,6 +32,7 @@ def test_counter_and_noop_restore_exactly() -> None:
     assert_snapshot_equivalent(NoOp, [None], [None])
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("key", "keys", "value", "values"),
     [

@@ -164,6 +164,7 @@ def test_walk_finds_the_value_types() -> None:
     assert {"PeerId", "Cursor", "GroupKey", "GroupReport", "Ticket", "CorruptEntry"} <= names
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "cls", [c for c in VALUES if not is_signing_key(c)], ids=lambda c: c.__name__
 )

@@ -40,6 +40,7 @@ async def test_commands_are_visible_on_every_node(cluster: Cluster) -> None:
         assert await node.query(Map.Items()) == expected
 
 
+@pytest.mark.slow
 async def test_killed_leader_is_replaced_and_catches_up(cluster: Cluster) -> None:
     leader = await cluster.leader()
     index, _ = await leader.execute(Map.Insert("colour", "red"))

@@ -123,6 +123,7 @@ async def test_container_node_uses_wrapper_and_mounted_machine(
     assert value == 5
 
 
+@pytest.mark.slow_variants
 def test_two_container_clusters_coexist_and_are_removed(
     engine: DockerClient, tmp_path: Path
 ) -> None:
@@ -162,6 +163,7 @@ def test_container_exits_when_test_process_is_killed(engine: DockerClient, tmp_p
         engine.client.networks.get(container.attrs["HostConfig"]["NetworkMode"]).remove()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("engine", ["fake"], indirect=True)
 @pytest.mark.parametrize(("security", "user"), [("[]", "1234:567"), ("[name=rootless]", "0:0")])
 def test_container_runs_as_current_user_with_one_writable_mount(

@@ -6,6 +6,8 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from mosaik.errors import MosaikError
 from mosaik.machines import Counter
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
@@ -15,6 +17,7 @@ from tests.storage.backends.example_plugin import ROOT
 COMMANDS = 40
 
 
+@pytest.mark.slow
 async def test_acknowledged_commands_survive_sigkill_of_all_nodes(tmp_path: Path) -> None:
     cluster = Cluster(
         tmp_path,

@@ -73,6 +73,7 @@ async def test_union_of_dataclasses_keeps_each_class(nodes: Nodes) -> None:
     assert [await consumer.recv(), await consumer.recv()] == [Bid(1), Ask(2)]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("items", "size"), [(100, 2**20), (2**20, 300)])
 async def test_idle_consumer_is_bounded_gets_exact_gaps_and_slows_no_other(
     nodes: Nodes, items: int, size: int

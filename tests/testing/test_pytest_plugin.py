@@ -76,6 +76,7 @@ def test_marker_on_test_is_merged_with_marker_on_module(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stdout
 
 
+@pytest.mark.slow
 def test_closest_marker_wins(tmp_path: Path) -> None:
     """A class overrides its base class, and a parameter overrides its function."""
     result = run(
@@ -132,6 +133,7 @@ def test_cluster_works_across_consecutive_event_loops(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stdout
 
 
+@pytest.mark.slow
 def test_positional_marker_argument_is_rejected(tmp_path: Path) -> None:
     result = run(tmp_path, "import pytest\n@pytest.mark.mosaik(5)\ndef test_it(cluster): pass\n")
     assert "@pytest.mark.mosaik(5,) in test_it.py::test_it: use keyword arguments" in result.stdout

@@ -32,6 +32,7 @@ def test_validator_rejects_attack(name: str) -> None:
         ticket_expiration(attack.validator, peer_entry, NOW)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ATTACKS)
 def test_validator_accepts_attack_with_planted_bug(
     name: str, monkeypatch: pytest.MonkeyPatch

@@ -101,6 +101,7 @@ async def target(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Target]:
 FITTING = {name: each for name, each in ATTACKS.items() if len(each.token) <= MAX_TICKET_SIZE}
 
 
+@pytest.mark.slow
 async def test_group_rejects_every_attack_and_admits_honest_node(target: Target) -> None:
     key, validator = GroupKey.generate(), Jwt.with_key(HS)
     async with Network("attacks", bootstrap=target.victim.addresses) as honest:

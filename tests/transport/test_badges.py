@@ -116,6 +116,7 @@ def send_hellos(sockets: list[socket.socket], stack: ExitStack) -> None:
             stack.enter_context(wrap(sock, server_hostname=name)).do_handshake()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_hello_late", [False, True])
 async def test_burst_of_handshakes_with_badges_is_spread_over_loop_iterations(
     node: Node, is_hello_late: bool, monkeypatch: pytest.MonkeyPatch
@@ -158,6 +159,7 @@ async def test_queued_handshake_is_answered_unless_the_dialler_has_given_up(
     assert bool(answer) is not has_given_up
 
 
+@pytest.mark.slow
 async def test_burst_of_handshakes_with_badges_above_the_limit_evicts_none(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -34,6 +34,7 @@ async def test_connection_arriving_during_close_is_not_leaked() -> None:
             sock.close()
 
 
+@pytest.mark.slow
 def test_sock_accept_task_leaks_connection_on_cancel() -> None:
     """Planted bug: the leak that `Listener` exists to avoid."""
     with listening() as server, pytest.warns(ResourceWarning, match="unclosed <socket"):

@@ -256,6 +256,7 @@ async def test_unread_frames_apply_backpressure(node: Node) -> None:
 # Empty frames, keys and channel bindings.
 
 
+@pytest.mark.slow_variants
 async def test_empty_frames_apply_backpressure() -> None:
     arrived: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
     server = TlsTransport(SECRET, NETWORK)

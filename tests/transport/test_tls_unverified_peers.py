@@ -250,6 +250,7 @@ async def test_tls_1_2_is_rejected(node: Node) -> None:
 # Clients with a valid certificate and an invalid hello.
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "first",
     [

@@ -108,6 +108,7 @@ def test_snapshots_elsewhere_are_found_by_option_or_configuration(
 # -- backup and restore -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("pruned", [40, LAST])
 @pytest.mark.parametrize("options", [(), ("--new-cluster", "--yes")], ids=["replica", "cluster"])
 def test_restore_gives_another_node_the_snapshot(
@@ -227,6 +228,7 @@ def test_restore_that_cannot_write_snapshot_stays_incomplete(
     assert "was interrupted" in capsys.readouterr().err
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("corrupt", "last"), [((50,), LAST), ((60,), LAST), ((41, 80), 79), ((60, 61), 60), ((61,), 60)]
 )

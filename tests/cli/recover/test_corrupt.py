@@ -111,6 +111,7 @@ def test_plan_refuses_to_discard_longer_repairable_log(tmp_path: Path) -> None:
     assert make_plan([short]).chosen == short, "the corrupt store can be left out"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2, 3, 4)])
 @pytest.mark.parametrize("shared_segment", [False, True])
 def test_plan_refuses_to_discard_longer_log_awaiting_repair(

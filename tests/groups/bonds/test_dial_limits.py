@@ -44,6 +44,7 @@ async def test_many_groups_stay_within_half_open_limit_of_peer(world: World) -> 
     await asyncio.gather(*(group.close() for group in groups))
 
 
+@pytest.mark.slow
 async def test_failed_dial_is_not_repeated_by_every_waiting_group(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

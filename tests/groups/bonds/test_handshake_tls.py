@@ -61,6 +61,7 @@ async def test_reflected_proof_is_refused() -> None:
         assert (await group.execute(Counter.Increment(1))).result == 1
 
 
+@pytest.mark.slow
 async def test_planted_bug_without_role_in_proof_accepts_reflection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

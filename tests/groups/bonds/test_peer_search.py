@@ -104,6 +104,7 @@ async def test_known_peer_is_redialled_despite_many_unverified_peers(world: Worl
     await close(*groups)
 
 
+@pytest.mark.slow
 async def test_new_node_reaches_all_members_through_one_neighbour(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

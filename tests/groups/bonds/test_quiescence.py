@@ -104,6 +104,7 @@ async def test_quiescent_group_takes_no_steps_until_a_request(
     assert await members[2].group.query(Counter.Value()) == 1
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("failure", FAILURES)
 async def test_failure_of_quiescent_leader_causes_election(
     world: World, members: list[Member], failure: str
@@ -124,6 +125,7 @@ async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
     await until(lambda: not leader.group.is_leader, 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failure", "owner", "method"),
     [("partition", SharedConnection, "_notify_watchers"), ("store", Quiescence, "on_detached")],
@@ -174,6 +176,7 @@ async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
     await followers[0].group.execute(Counter.Increment(1))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
 async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
     members: list[Member], monkeypatch: pytest.MonkeyPatch, survivor: str

@@ -116,6 +116,7 @@ def rebind_options(directory: Path, machine: type[Counter]) -> list[str]:
 # -- the refusal and its remedies -------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("part", "changed"), [("key", (NEW_KEY,)), ("machine", (KEY, Second))])
 async def test_changed_key_or_machine_is_refused_at_every_start_until_the_printed_reset(
     part: str, changed: tuple[Any, ...], tmp_path: Path
@@ -242,6 +243,7 @@ async def test_closed_group_prevents_a_bootstrap_only_with_commands_and_until_it
             assert await add(new) == 1
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("settings", [{"bootstrap_expect": 2}, {"leadership": Observer()}])
 async def test_node_that_would_not_bootstrap_waits_for_its_cluster_and_joins_it(
     nodes: Nodes, settings: dict[str, Any], tmp_path: Path

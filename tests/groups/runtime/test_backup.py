@@ -106,6 +106,7 @@ async def advance(group: harness.AnyGroup, snapshots: int) -> None:
         await group.snapshot()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("earlier", [0, 1], ids=["no snapshot", "snapshot"])
 async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier: int) -> None:
     async with harness.running(tmp_path / "node", keep=1) as group:

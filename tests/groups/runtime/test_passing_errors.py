@@ -89,6 +89,7 @@ def spare_descriptors(count: int) -> Generator[None]:
         yield
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("error", "can_list"), [(OUTAGE, False), (OUTAGE, True), (ConnectionResetError(), True)]
 )

@@ -43,6 +43,7 @@ async def test_online_after_a_restart_of_all_nodes_includes_the_replay(
     await close_all(groups)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("role", ["new member", "observer", "restarted observer"])
 async def test_online_includes_the_backlog_and_resolves_under_steady_writes(
     world: World, role: str

@@ -58,6 +58,7 @@ async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
     return count
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("how", ["transfer_leadership", "close", "leave", "close in memory"])
 async def test_leader_change_under_load_applies_every_command_once(world: World, how: str) -> None:
     groups = await cluster(world, durable=how != "close in memory")

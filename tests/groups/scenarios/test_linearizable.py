@@ -114,6 +114,7 @@ async def recorded(world: World, seed: int) -> tuple[list[Operation], list[tuple
     return operations, recorder.changes
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(2))
 async def test_history_with_leader_changes_is_linearizable(world: World, seed: int) -> None:
     operations, changes = await recorded(world, seed)
@@ -122,6 +123,7 @@ async def test_history_with_leader_changes_is_linearizable(world: World, seed: i
     assert_linearizable_and_stale_read_caught(operations)
 
 
+@pytest.mark.slow
 async def test_planted_bug_with_local_strong_reads_is_detected(world: World) -> None:
     """With the bug, a strong query is served like a weak one."""
     query: Callable[..., Any] = getattr(Group, "query")  # noqa: B009 - its type has parameters

@@ -39,12 +39,14 @@ BUGS: Final[dict[str, Change]] = {
 }
 
 
+@pytest.mark.slow
 def test_replicas_agree_whether_they_apply_restore_or_take_snapshots() -> None:
     counts = sum(map(check_example, range(EXAMPLES)), Counter[str]())
     assert counts["snapshots during commands"] > EXAMPLES
     assert counts["results with shared objects"] > EXAMPLES // 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_generative_test_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BUGS[bug].plant(monkeypatch)

@@ -89,6 +89,7 @@ def test_trace_does_not_depend_on_python_hash_seed() -> None:
     assert len(set(first.split()[1::2])) == 5, "different seeds must give different traces"
 
 
+@pytest.mark.slow
 def test_summary_shows_replay_command_of_failing_seed() -> None:
     with pytest.MonkeyPatch.context() as patch:
         counts_old_terms(patch)

@@ -37,6 +37,7 @@ def run(capsys: Capsys) -> Run:
     return run
 
 
+@pytest.mark.slow
 def test_single_seed_prints_hash_and_counters(run: Run) -> None:
     status, out, _ = run("--seed", "3")
     assert status == 0
@@ -177,6 +178,7 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.slow
 def test_interrupt_starts_no_further_seed() -> None:
     command, before = [sys.executable, "-c", ENDLESS], orphaned_scratch()
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, process_group=0) as process:

@@ -30,6 +30,7 @@ def test_small_entry_cache_makes_replicas_read_from_store() -> None:
     assert run_seed(1, scenario).counts["fetches"]
 
 
+@pytest.mark.slow
 def test_run_seed_reports_unexpected_exception_as_violation() -> None:
     def raises(*_: object) -> None:
         raise RuntimeError("the scheduler is stuck")

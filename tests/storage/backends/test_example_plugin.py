@@ -49,6 +49,7 @@ def assert_passes(rule: Rule, subject: BackendUnderTest) -> None:
     assert result.outcome in {RuleOutcome.PASSED, RuleOutcome.NOT_APPLICABLE}, result.detail
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES, ids=[rule.id for rule in RULES])
 def test_example_backend_passes_rule(rule: Rule) -> None:
     assert_passes(rule, STORE)

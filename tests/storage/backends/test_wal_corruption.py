@@ -102,6 +102,7 @@ def test_open_refuses_corrupt_wal(killed: Path, corrupt: Corruption, tmp_path: P
     assert_corrupt_wal_is_refused(killed, tmp_path, corrupt)
 
 
+@pytest.mark.slow
 def test_planted_bug_without_watermark_check_accepts_truncated_wal(
     killed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

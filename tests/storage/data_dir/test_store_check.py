@@ -50,6 +50,7 @@ def store_of(node: Path, backend: str) -> Path:
     return node / ("sqlite.db" if backend == "sqlite" else backend)
 
 
+@pytest.mark.slow_variants
 def test_unmounted_volume_is_refused_untouched_and_works_once_it_is_back(
     durable_backend: str, node: Path, tmp_path: Path
 ) -> None:
@@ -66,6 +67,7 @@ def test_unmounted_volume_is_refused_untouched_and_works_once_it_is_back(
     assert add(node, url) == 2
 
 
+@pytest.mark.slow_variants
 def test_store_behind_a_link_is_accepted_and_a_dangling_link_refused(
     durable_backend: str, node: Path, tmp_path: Path
 ) -> None:
@@ -109,6 +111,7 @@ def test_moved_data_directory_and_moved_store_keep_working(node: Path, tmp_path:
     assert refusal(moved, "lmdb").expected == f"lmdb://{tmp_path}/elsewhere"
 
 
+@pytest.mark.slow_variants
 def test_deleted_store_starts_empty_only_after_the_printed_reset(
     durable_backend: str, node: Path
 ) -> None:
@@ -345,6 +348,7 @@ def test_relative_path_in_another_working_directory_is_refused(
     assert refusal(node, LmdbLogStore("raft")).expected == f"lmdb://{tmp_path}/raft"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("content", [b"", b"\xff\xfe", b'{"format": 2}', b"[" * 100_000])
 def test_corrupt_entry_is_refused_until_it_is_deleted(content: bytes, node: Path) -> None:
     add(node, "lmdb")
@@ -401,6 +405,7 @@ def test_any_store_is_accepted_after_leave(node: Path) -> None:
     assert add(node, "sqlite") == 1
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("resets", [0, 2], ids=["same-replica", "backup-of-an-earlier-replica"])
 def test_restored_store_is_accepted(resets: int, node: Path, tmp_path: Path) -> None:
     backup, url = str(tmp_path / "backup"), f"lmdb://{tmp_path}/restored"

@@ -293,6 +293,7 @@ class Model:
         assert log.suspect is None
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(12))
 def test_log_matches_model_under_random_batches_and_crashes(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

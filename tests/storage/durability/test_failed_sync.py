@@ -68,7 +68,7 @@ def assert_reopens_after_failed_sync(backend: str, scratch: Path, bug: str = "")
     assert output == ["opening", f"opened {end}", "same"]
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_store_reopens_in_same_process_after_failed_sync(
     durable_backend: str, tmp_path: Path
 ) -> None:

@@ -55,6 +55,7 @@ def test_planted_bug_that_never_syncs_is_caught() -> None:
         assert_commits_are_synced(store, trace)
 
 
+@pytest.mark.slow
 def test_planted_bug_that_writes_after_sync_is_caught(durable_backend: str) -> None:
     """No engine can be made to do this, so the calls in the trace are reordered."""
     store, original = run(durable_backend)

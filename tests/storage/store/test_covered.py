@@ -78,6 +78,7 @@ def mark_faulty(store: EngineStore, corrupt: int) -> None:
     assert store.mark_faulty(identity(), corrupt)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("remedy", [discard, mark_faulty])
 @pytest.mark.parametrize("byte", [PAYLOAD, INDEX, LENGTH])
 @pytest.mark.parametrize(

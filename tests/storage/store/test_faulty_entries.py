@@ -67,6 +67,7 @@ def stored_entries(store: EngineStore, first: int) -> list[Entry[Any]]:
     return store.read_for_repair(identity(), first, 1 << 20)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("byte", [PAYLOAD, INDEX])
 @pytest.mark.parametrize("per_segment", [1, 3, 5, COUNT])
 @pytest.mark.parametrize("step", [1, 2, 3, 8])

@@ -42,6 +42,7 @@ def underestimating_offsets(size: int, *, zeroed: int = 0) -> list[int]:
     return found
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("size", SIZES)
 def test_valid_prefix_never_underestimates_after_bit_flip(size: int) -> None:
     assert underestimating_offsets(size) == []

@@ -215,6 +215,7 @@ def fail_commit(monkeypatch: pytest.MonkeyPatch, faults: dict[str, tuple[str, in
     monkeypatch.setattr(EngineStore, "transact", failing)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["sync", "write", "full"])
 async def test_replica_reopens_failed_store_and_continues(
     fault: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch

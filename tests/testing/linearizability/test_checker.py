@@ -271,6 +271,7 @@ class CountingSum(Sum):
         return super().step(state, input, output)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("writes", [0, 2_000])
 def test_checker_refutes_an_easy_key_between_hard_ones_quickly(writes: int) -> None:
     def hard(key: str) -> list[Operation]:

@@ -176,6 +176,7 @@ def test_free_ports_are_distinct_and_not_ephemeral() -> None:
     assert all(port < 32_768 for port in ports)
 
 
+@pytest.mark.slow
 def test_free_ports_of_two_processes_never_coincide() -> None:
     own = set(free_ports(150))
     program = "from mosaik.testing.ports import free_ports; print(*free_ports(150))"

@@ -297,6 +297,7 @@ def other_pems() -> dict[str, str]:
 OTHER_PEMS = other_pems()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", OTHER_PEMS)
 @pytest.mark.parametrize("kind", [*VERIFYING, *SIGNING])
 def test_pem_rejects_unsupported_key_type(kind: Any, name: str) -> None:

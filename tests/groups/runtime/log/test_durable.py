@@ -46,6 +46,7 @@ async def test_acknowledged_commands_survive_restart(backend: str, tmp_path: Pat
             await group.execute_many([Counter.Increment(1)] * 10)
 
 
+@pytest.mark.slow_variants
 async def test_two_groups_share_one_store(backend: str, tmp_path: Path) -> None:
     keys = [GroupKey.generate(), GroupKey.generate()]
     for start in range(2):

@@ -182,6 +182,7 @@ async def assert_lost(members: list[Member], reason: str = "no member has it") -
         assert reason in str(cause)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("count", "is_emptied"), [(1, False), (2, False), (2, True)])
 async def test_rolled_back_members_are_repaired_by_the_intact_one(
     cluster: Cluster, count: int, is_emptied: bool
@@ -198,6 +199,7 @@ async def test_rolled_back_members_are_repaired_by_the_intact_one(
     assert [each.hard_state.store for each in members] == stores
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("is_emptied", [False, True])
 async def test_group_ends_when_no_member_has_an_applied_entry(
@@ -291,6 +293,7 @@ async def test_node_ends_when_restarted_voters_replace_an_applied_entry(cluster:
     assert witness.server.image().keys() == stored.keys()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("size", [1, 3])
 async def test_group_continues_without_loss_after_the_newer_server_is_back(
     cluster: Cluster, size: int
@@ -337,6 +340,7 @@ async def test_restart_on_the_rolled_back_store_is_refused(
         await member.group.when().online()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_group_continues_after_the_forced_recovery_that_the_error_names(

@@ -235,6 +235,7 @@ async def test_transient_open_error_is_retried_without_limit(
     await group.close()
 
 
+@pytest.mark.slow
 async def test_poisoned_store_is_released_by_all_groups_without_recursion(world: World) -> None:
     """If each group notified the next, many groups would overflow the stack."""
     node, store = await world.node(), FakeStore()

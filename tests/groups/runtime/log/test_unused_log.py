@@ -48,6 +48,7 @@ async def refused_node(nodes: Nodes, directory: Path, store: Any) -> Network:
     return network
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb", "journal", "dict"])
 async def test_refused_node_joins_once_its_parameters_are_corrected(
     nodes: Nodes, backend: str, tmp_path: Path
@@ -94,6 +95,7 @@ async def test_unused_log_is_not_taken_from_a_running_group_or_another_machine(
         assert {each.group for each in store.logs()} == {waiting.id, other.id}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("past", ["term", "erased", "reset"])
 async def test_empty_log_that_was_used_still_refuses_other_parameters(
     nodes: Nodes, past: str, tmp_path: Path

@@ -79,6 +79,7 @@ class ApplierHarness:
         return taken
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("in_memory", [5000, 1000, 0])
 async def test_applier_applies_every_entry_once_in_order(in_memory: int) -> None:
     machine = Counter()
@@ -159,6 +160,7 @@ async def test_slow_apply_is_logged_with_its_command(
     assert "Increment at index 7" in message
 
 
+@pytest.mark.slow
 async def test_planted_bug_without_time_slices_stalls_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -92,6 +92,7 @@ def check_any_split(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert replay(KeyValue(history_events=limit), payloads, lambda: rng.randint(1, 60)) == singly
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(8))
 def test_any_split_gives_the_results_sessions_and_state_of_single_commands(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -99,6 +100,7 @@ def test_any_split_gives_the_results_sessions_and_state_of_single_commands(
     check_any_split(seed, monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("right", "wrong"),
     [

@@ -354,6 +354,7 @@ async def three(
     return sorted(members, key=lambda each: not each[2].is_leader)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("restarted", [0, 1], ids=["leader", "follower"])
 async def test_graceful_restart_under_failing_commands_halts_nothing(
     world: World, restarted: int
@@ -399,6 +400,7 @@ async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_nam
     await close_all([leader, other, silent])
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backlog", [0, 100])
 async def test_rejoined_replica_skips_command_voided_after_its_removal(
     world: World, backlog: int
@@ -417,6 +419,7 @@ async def test_rejoined_replica_skips_command_voided_after_its_removal(
     await close_all([leader, other, removed])
 
 
+@pytest.mark.slow
 async def test_replica_rejoined_through_snapshot_skips_command_voided_after_its_removal(
     world: World, tmp_path: Path
 ) -> None:

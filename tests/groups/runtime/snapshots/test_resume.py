@@ -108,6 +108,7 @@ async def in_session(group: AnyGroup, sequence: int, first_unanswered: int) -> A
     return outcome.result if isinstance(outcome, CachedResult) else outcome
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("steps", [(5,), (3, 2), (5, 0)], ids=["log", "both", "snapshot"])
 async def test_machine_continues_without_reset_restore_or_replay(
     tmp_path: Path, steps: tuple[int, ...]
@@ -130,6 +131,7 @@ async def test_machine_that_lost_its_last_writes_gets_only_those_commands(tmp_pa
     assert stale.calls == ["apply"] * 4
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("keep", [1, 2], ids=["pruned", "unpruned"])
 async def test_machine_behind_the_snapshot_is_restored(tmp_path: Path, keep: int) -> None:
     stale = await count(tmp_path, Durable(), 2)
@@ -177,6 +179,7 @@ async def test_machine_ahead_of_the_log_is_refused_and_untouched(tmp_path: Path)
     assert await value_after_start(node, machine) == 5
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("steps", [(3,), (5,), (5, 0)], ids=["equal", "longer", "snapshot"])
 async def test_machine_of_another_cluster_with_equal_term_and_index_is_refused(
     tmp_path: Path, steps: tuple[int, ...]

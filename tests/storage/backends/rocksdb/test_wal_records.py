@@ -112,6 +112,7 @@ def test_wal_record_of_unknown_type_is_refused_before_rocksdb_opens(tmp_path: Pa
     intact.close()
 
 
+@pytest.mark.slow
 def test_corrupt_record_length_before_later_batches_is_refused(tmp_path: Path) -> None:
     """RocksDB would drop all later batches, and the watermark does not cover them yet."""
     place = killed_store(tmp_path / "store", 10, marked=False)
@@ -154,7 +155,7 @@ def test_corrupt_length_at_end_of_log_is_refused_if_next_log_continues(tmp_path:
     assert check_records(tmp_path, "rocksdb:")
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("of", ["log", "MANIFEST"])
 def test_refused_open_preserves_data_after_corrupt_length(tmp_path: Path, of: str) -> None:
     """For the last record, only the watermark can tell corruption from an interrupted write."""
@@ -208,6 +209,7 @@ def test_saved_copy_survives_a_kill(tmp_path: Path, written: bool) -> None:
         assert intact.log(make_identity()).last().index == 200
 
 
+@pytest.mark.slow
 def test_check_records_ignores_partly_unwritten_last_header(
     tmp_path: Path,
 ) -> None:

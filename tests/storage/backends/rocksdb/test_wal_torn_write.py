@@ -86,6 +86,7 @@ def test_open_truncates_last_write_with_missing_pages(
     assert not list((tmp_path / "store").glob("set-aside*")), "the saved copy was discarded"
 
 
+@pytest.mark.slow
 def test_open_finds_torn_write_despite_newer_empty_log(tmp_path: Path) -> None:
     """The power failed a second time, during the next open."""
     log, before = crashed_store(tmp_path / "store", 5)
@@ -104,6 +105,7 @@ def test_find_torn_batch_detects_missing_last_page_of_few_bytes(beyond: int) -> 
     assert find_torn_batch(whole[:PAGE] + bytes(beyond)) == 0
 
 
+@pytest.mark.slow
 def test_open_refuses_flipped_bit_instead_of_truncating(tmp_path: Path) -> None:
     log, _ = crashed_store(tmp_path / "store", 0)
     content = log.read_bytes()

@@ -22,6 +22,7 @@ from tests.storage.backends.sql.test_rollback import Node
 from tests.storage.backends.sql.test_server import kill_session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_idle", [False, True])
 def test_rollback_is_noticed_although_the_session_survives(
     subject: ServerUnderTest, tmp_path: Path, is_idle: bool

@@ -128,7 +128,7 @@ def test_loss_is_detected_after_the_open_that_created_the_store(node: Node) -> N
         node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_restored_server_is_refused_on_every_open(node: Node) -> None:
     """The store was written three times after the backup."""
     node.append()
@@ -165,6 +165,7 @@ def test_current_server_is_accepted_after_a_stale_one_was_refused(
     assert node.append() == 4 + meanwhile
 
 
+@pytest.mark.slow_variants
 def test_lost_vote_is_detected(node: Node) -> None:
     """The vote is lost within one epoch, so neither the epoch nor the log's length reveals it."""
     node.append()
@@ -179,6 +180,7 @@ def test_lost_vote_is_detected(node: Node) -> None:
         node.last()
 
 
+@pytest.mark.slow_variants
 def test_emptied_server_is_refused(node: Node) -> None:
     node.append()
     node.append()
@@ -189,6 +191,7 @@ def test_emptied_server_is_refused(node: Node) -> None:
         node.last()
 
 
+@pytest.mark.slow_variants
 def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
     node.append()
     node.execute("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
@@ -197,6 +200,7 @@ def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
             node.last()
 
 
+@pytest.mark.slow_variants
 def test_truncation_by_another_writer_is_not_reported_as_loss(node: Node) -> None:
     """The other writer is a tool, or the same node on another machine."""
     for _ in range(3):
@@ -235,6 +239,7 @@ def test_read_only_opens_do_not_make_a_restored_server_look_current(node: Node) 
         node.last()
 
 
+@pytest.mark.slow_variants
 def test_interrupted_open_does_not_hide_lost_entries(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -255,6 +260,7 @@ def test_interrupted_open_does_not_hide_lost_entries(
         node.last()
 
 
+@pytest.mark.slow_variants
 def test_earlier_watermark_still_applies_after_crash_before_flush(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -271,6 +277,7 @@ def test_earlier_watermark_still_applies_after_crash_before_flush(
         node.last()
 
 
+@pytest.mark.slow_variants
 def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
     for _ in range(3):
         node.append()
@@ -285,6 +292,7 @@ def test_no_watermark_is_written_without_a_data_directory(node: Node) -> None:
     assert not list(node.place.iterdir())
 
 
+@pytest.mark.slow_variants
 def test_loss_is_detected_under_another_url_of_the_server(node: Node) -> None:
     """For example, a lagging standby has taken over, or the port was added to the URL."""
     for _ in range(3):
@@ -350,6 +358,7 @@ def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> N
             node.last()
 
 
+@pytest.mark.slow_variants
 def test_new_store_on_an_emptied_server_is_accepted(node: Node) -> None:
     """This is what `mosaik log restore` produces."""
     for _ in range(3):
@@ -393,6 +402,7 @@ def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     assert found.header.write_epoch == kept
 
 
+@pytest.mark.slow_variants
 def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> None:
     """The expected file belongs to another store, as after inspecting a copy, and a third file is torn."""
     for _ in range(3):

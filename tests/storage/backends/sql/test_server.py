@@ -124,6 +124,7 @@ def test_nodes_with_the_same_url_get_separate_stores(subject: ServerUnderTest) -
     theirs.close()
 
 
+@pytest.mark.slow_variants
 def test_open_existing_requires_the_name_of_an_existing_store(
     subject: ServerUnderTest, url: str
 ) -> None:

@@ -177,7 +177,7 @@ def await_setting(stores: ServerUnderTest, name: str, value: str) -> None:
         pass
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "name", "value", "lost"), UNSYNCED)
 def test_unsafe_server_setting_removes_capabilities_and_warns(
     stores: ServerUnderTest,
@@ -198,6 +198,7 @@ def test_unsafe_server_setting_removes_capabilities_and_warns(
     assert f"{name}={value}" in caplog.text
 
 
+@pytest.mark.slow
 def test_open_refuses_too_small_max_allowed_packet(
     own: PrivateServer, stores: ServerUnderTest, tmp_path: Path
 ) -> None:

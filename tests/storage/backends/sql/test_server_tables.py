@@ -37,6 +37,7 @@ def assert_store_works(where: ServerUnderTest, place: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow_variants
 def test_open_leaves_an_application_alembic_table_alone(
     fresh: ServerUnderTest, tmp_path: Path
 ) -> None:
@@ -89,6 +90,7 @@ def test_open_creates_no_tables_while_another_session_holds_the_schema_lock(
     assert fresh.execute(tables, space=fresh.space) == [(0,)]
 
 
+@pytest.mark.slow_variants
 def test_store_names_are_compared_byte_by_byte(fresh: ServerUnderTest) -> None:
     for name, peer in [("Node", PEER), ("node", OTHER), ("node%20", PEER)]:
         open_storage(f"{fresh.base}&store={name}", peer=peer).close()

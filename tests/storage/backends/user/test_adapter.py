@@ -524,6 +524,7 @@ JOURNAL = BackendUnderTest.for_class(Journal)
 QUICK = {"BATCH-01", "GROUP-01", "GROUP-03", "GROUP-04", "LOG-07", "LOG-09", "LOG-10", "LOG-13"}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "rule",
     [
