@@ -153,6 +153,7 @@ def test_full_standard_output_is_reported_in_one_line(unbuffered: str) -> None:
     assert done.returncode == 1
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(
     "command",
     [
@@ -183,6 +184,7 @@ def test_permission_error_is_reported_in_one_line(
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.root
 def test_root_is_refused_on_another_users_store(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

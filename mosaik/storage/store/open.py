@@ -266,6 +266,17 @@ def _sync(engine: Engine, watermark: Path | None, url: str) -> SyncFailure:
     return sync_failure
 
 
+def unavailable(problem: str, url: str) -> StorageUnavailable:
+    """Return the error for a problem with a store's files, with the remedy if a permission is missing."""
+    # Drivers have error classes without an `errno`. The second text is SQLite's.
+    if os.strerror(errno.EACCES) in problem or "readonly database" in problem:
+        problem += (
+            "; run as the owner of the store's directory, or make it writable by this user, with all "
+            "its files"
+        )
+    return StorageUnavailable(problem, url=url)
+
+
 @contextmanager
 def translate_open_errors(url: str) -> Generator[None]:
     """Convert an error of the kernel or the driver that occurs while opening a store."""
@@ -276,7 +287,9 @@ def translate_open_errors(url: str) -> Generator[None]:
     except BaseException as error:  # A driver may raise anything.
         if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}:
             raise StorageFull("no space to open the store", url=url) from error
-        raise StorageUnavailable(f"the store cannot be opened: {error}", url=url) from error
+        if isinstance(error, PermissionError) and error.filename is not None:
+            raise unavailable(f"{error.filename}: {error.strerror}", url) from error
+        raise unavailable(f"the store cannot be opened: {error}", url) from error
 
 
 def make_store_directory(path: Path) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import CorruptEntry, StorageFull
+from mosaik.errors import CorruptEntry, StorageFull, StorageUnavailable
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from tests.storage.stores import child, require, url_of
@@ -62,6 +62,7 @@ def numbers(lines: Sequence[str], word: str) -> list[int]:
     return [int(line.split()[-1]) for line in lines if line.startswith(word)]
 
 
+@pytest.mark.root
 @pytest.mark.slow_variants
 def test_full_disk_refuses_writes_until_there_is_space(
     durable_backend: str, small: tuple[Path, Resize]
@@ -129,6 +130,7 @@ def test_planted_bug_that_hides_failed_commit_is_caught(small: tuple[Path, Resiz
         assert_store_holds("sqlite", place, acknowledged)
 
 
+@pytest.mark.root
 @pytest.mark.slow_variants
 def test_unwritable_directory_is_named_in_error(durable_backend: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
@@ -143,3 +145,19 @@ def test_unwritable_directory_is_named_in_error(durable_backend: str, tmp_path: 
     assert output.startswith("StorageUnavailable: ")
     assert str(mine) in output
     assert "make it writable" in output
+
+
+@pytest.mark.skipif(os.geteuid() == 0, reason="root can write to every file")
+@pytest.mark.parametrize("pattern", ["*.db", "lmdb/*.mdb", "rocksdb/[A-Z]*", "."])
+def test_unwritable_part_of_a_store_gets_a_remedy_that_works(pattern: str, tmp_path: Path) -> None:
+    backend = pattern.rpartition("/")[0] or "sqlite"
+    require(backend)
+    open_storage(backend, peer=PEER, data_dir=tmp_path).close()
+    paths = [tmp_path] if pattern == "." else list(tmp_path.glob(pattern))
+    for path in paths:
+        path.chmod(0o500)
+    with pytest.raises(StorageUnavailable, match="make it writable"):
+        open_storage(backend, peer=PEER, data_dir=tmp_path)
+    for path in paths:
+        path.chmod(0o700)
+    open_storage(backend, peer=PEER, data_dir=tmp_path).close()

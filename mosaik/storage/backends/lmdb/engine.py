@@ -55,11 +55,12 @@ import msgspec
 
 from mosaik._util.descriptors import close_on_exec
 from mosaik._util.fs import rewrite_and_sync, sync_directory
-from mosaik.errors import ConfigError, CorruptEntry, StorageFull, StorageUnavailable
+from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
+from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size
 
 if TYPE_CHECKING:
@@ -203,9 +204,7 @@ class LmdbEngine:
         except self._lmdb.Error as error:
             if not opening:
                 raise
-            raise StorageUnavailable(
-                f"LMDB cannot open the store: {error}", url=self._url
-            ) from error
+            raise unavailable(f"LMDB cannot open the store: {error}", self._url) from error
 
     def sync(self) -> None:
         """Sync all pages, and rewrite both meta pages in case an earlier sync of them failed."""

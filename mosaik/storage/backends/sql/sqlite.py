@@ -43,6 +43,7 @@ from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
+from mosaik.storage.store.open import unavailable
 
 _CAPABILITIES: Final = frozenset(Capability)
 _NEED_SYNC: Final = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}
@@ -191,7 +192,7 @@ class SqliteEngine:
             return StorageLocked("another program has the database open", url=self._url)
         if code == sqlite3.SQLITE_FULL:
             return StorageFull("the disk is full", url=self._url)
-        return StorageUnavailable(f"SQLite: {error}", url=self._url)
+        return unavailable(f"SQLite: {error}", self._url)
 
     @property
     def has_saved_copy(self) -> bool:
