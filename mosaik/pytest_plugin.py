@@ -18,11 +18,12 @@ if TYPE_CHECKING:
     from mosaik.testing.processes.cluster import Cluster
 
 
-#: Timing for nodes on one machine, in seconds: three to ten times faster than the defaults.
+#: Timing for nodes on one machine, in seconds: faster than the defaults, but a short pause on a busy
+#: machine causes no election.
 _FAST_TIMING: Final = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
-    "election_timeout": 0.5,
+    "election_timeout": 1.0,
     "election_timeout_jitter": 0.2,
     "forward_timeout": 1.0,
     "query_timeout": 1.0,

@@ -181,7 +181,7 @@ async def members(
     settings = {f"etcd.{name}": value for name, value in etcd.items()}
     consensus = ConsensusConfig(
         heartbeat_interval=0.05,
-        election_timeout=0.4,
+        election_timeout=1.0,
         election_timeout_jitter=0.2,
         bootstrap_delay=0.05,
         bootstrap_expect=count,

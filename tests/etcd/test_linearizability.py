@@ -103,7 +103,7 @@ async def test_front_is_linearizable_and_writes_once_when_leaders_are_killed(
     tmp_path: Path,
 ) -> None:
     async with (
-        mosaik_members(tmp_path, 3, heartbeat_interval=0.1, election_timeout=0.6) as cluster,
+        mosaik_members(tmp_path, 3, heartbeat_interval=0.1, election_timeout=1.0) as cluster,
         httpx.AsyncClient(trust_env=False, verify=False, timeout=30) as http,
         asyncio.TaskGroup() as tasks,
     ):

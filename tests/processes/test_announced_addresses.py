@@ -20,6 +20,8 @@ from mosaik.transport import resolver
 from tests.processes.support.namespaces import NetworkNamespace, NetworkNamespaces
 from tests.waiting import until
 
+pytestmark = pytest.mark.root
+
 EVERYWHERE = "0.0.0.0:4433"
 
 

@@ -19,7 +19,7 @@ from mosaik.testing import Cluster, ProcessEnded, RequestFailed, read_log
 FAST = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
-    "election_timeout": 0.5,
+    "election_timeout": 1.0,
     "election_timeout_jitter": 0.2,
 }
 
@@ -153,7 +153,7 @@ async def test_node_reports_parameter_that_differs_from_its_log(
     )
     try:
         await changed.start()
-        with pytest.raises(ProcessEnded, match=r"election_timeout.*0\.5.*0\.7"):
+        with pytest.raises(ProcessEnded, match=r"election_timeout.*1\.0.*0\.7"):
             await changed.nodes[0].wait_for_event("online")
         assert changed.nodes[0].process.exit_status == 1
     finally:

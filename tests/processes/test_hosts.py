@@ -18,10 +18,12 @@ from tests.processes.support import namespaces as hosts_module
 from tests.processes.support.hosts import hosted_cluster
 from tests.processes.support.namespaces import NetworkNamespaces
 
+pytestmark = pytest.mark.root
+
 FAST = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
-    "election_timeout": 0.5,
+    "election_timeout": 1.0,
     "election_timeout_jitter": 0.2,
     "forward_timeout": 1.0,
     "query_timeout": 1.0,

@@ -16,7 +16,7 @@ from mosaik.testing import Cluster, ClusterNode
 FAST = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
-    "election_timeout": 0.5,
+    "election_timeout": 1.0,
     "election_timeout_jitter": 0.2,
 }
 

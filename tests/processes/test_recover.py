@@ -19,7 +19,7 @@ from tests.waiting import until
 FAST = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
-    "election_timeout": 0.5,
+    "election_timeout": 1.0,
     "election_timeout_jitter": 0.2,
 }
 

@@ -24,7 +24,7 @@ async def test_acknowledged_commands_survive_sigkill_of_all_nodes(tmp_path: Path
         storage=f"python://{tmp_path}/{{node}}.db?class=examples.journal:Journal",
         machine="mosaik.machines:Counter",
         path=[ROOT],
-        consensus={"heartbeat_interval": 0.1, "election_timeout": 0.5, "bootstrap_delay": 0.2},
+        consensus={"heartbeat_interval": 0.1, "election_timeout": 1.0, "bootstrap_delay": 0.2},
     )
     recorder, enough = Recorder(), asyncio.Event()
     results: list[int] = []

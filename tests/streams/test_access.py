@@ -224,6 +224,8 @@ async def test_revocation_closes_an_open_channel_until_access_is_back(
     else:
         banned.add(holder.peer)
     await until(lambda: consumer.stats().errors > 1)  # It is also refused when it retries.
+    if not by_producer:  # The consumer may retry before its close has arrived.
+        await producer.when().unsubscribed()
     assert not producer.try_send(1)
     banned.clear()
     validator.replace_keys(ISSUER.verifying_key())

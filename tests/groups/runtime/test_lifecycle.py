@@ -91,12 +91,14 @@ def test_keyboard_interrupt_during_step_ends_group(monkeypatch: pytest.MonkeyPat
 
     group = loop.run_until_complete(begin())
     monkeypatch.setattr(Driver, "_perform_effects", interrupted)
+    pending = loop.create_task(submit(group))
     with pytest.raises(KeyboardInterrupt):
-        loop.run_until_complete(submit(group))
+        loop.run_until_complete(pending)
     with pytest.raises(GroupTerminated) as error:
         loop.run_until_complete(submit(group))
     assert isinstance(error.value.__cause__, InternalError)
     loop.run_until_complete(world.close())
+    assert isinstance(pending.exception(), GroupTerminated)
     loop.close()
 
 

@@ -31,7 +31,7 @@ from mosaik.testing.processes import proxy
 FAST: dict[str, Any] = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
-    "election_timeout": 0.5,
+    "election_timeout": 1.0,
     "election_timeout_jitter": 0.2,
     "forward_timeout": 1.0,
     "query_timeout": 1.0,
