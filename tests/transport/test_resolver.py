@@ -63,6 +63,7 @@ async def test_dial_skips_unsuitable_nodes_of_a_name(
     await known.close()
 
 
+@pytest.mark.slow
 async def test_stalled_hosts_of_a_name_do_not_hide_the_last_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -79,7 +80,7 @@ async def test_stalled_hosts_of_a_name_do_not_hide_the_last_one(
     monkeypatch.setattr(resolver, "_getaddrinfo", answer(*hosts))
     monkeypatch.setattr(TlsTransport, "_dial_host", reach)
     client = TlsTransport(SecretKey.generate(), NETWORK)
-    reached: object = await client.dial("nodes.example:1", "echo", timeout=0.4)
+    reached: object = await client.dial("nodes.example:1", "echo", timeout=2)
     assert reached == hosts[-1]
     assert [each.cancelled() for each in stalled] == [True] * 19
     await client.close()

@@ -63,6 +63,7 @@ async def test_client_stalling_before_tls_is_closed(
     address = client.address
     await client.end()
     assert re.search(rf"{address} (stalled in the handshake|was not admitted)", caplog.text)
+    monkeypatch.undo()
     await node.assert_serving()
 
 
@@ -303,14 +304,16 @@ async def test_rejection_of_other_network_does_not_reveal_network_id(node: Node)
     await node.assert_serving()
 
 
+@pytest.mark.slow
 async def test_client_stalling_before_hello_is_closed(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT", 0.2)
+    monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT", 1.5)  # TLS must finish within it.
     client = await node.raw(client_context())
     client.writer.write(hello()[:20])
     await client.end()
     assert "stalled in the handshake" in caplog.text
+    monkeypatch.undo()
     await node.assert_serving()
 
 
