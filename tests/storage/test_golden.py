@@ -67,6 +67,7 @@ def test_golden_store_opens_with_expected_contents(
     assert_expected_contents(golden, backend, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", KINDS)
 def test_golden_rows_on_a_server_open_with_expected_contents(name: str, golden: Path) -> None:
     statements = gzip.decompress((golden / f"{name}.sql.gz").read_bytes()).decode().split(";\n")

@@ -76,6 +76,7 @@ def assert_directories_are_synced(store: Path, trace: Trace) -> None:
     assert before.unsynced_names(new.parent) == set()
 
 
+@pytest.mark.slow_variants
 def test_new_store_syncs_directories_before_first_acknowledgement(durable_backend: str) -> None:
     assert_directories_are_synced(*run(durable_backend))
 

@@ -120,6 +120,7 @@ def test_lost_entries_are_refused_on_every_open(node: Node) -> None:
     assert node.last(with_watermark=False) == 2  # undetectable without the watermark
 
 
+@pytest.mark.slow
 def test_loss_is_detected_after_the_open_that_created_the_store(node: Node) -> None:
     """The first open created the store, so it had no watermark to compare with."""
     assert node.append() == 1
@@ -165,7 +166,7 @@ def test_current_server_is_accepted_after_a_stale_one_was_refused(
     assert node.append() == 4 + meanwhile
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_lost_vote_is_detected(node: Node) -> None:
     """The vote is lost within one epoch, so neither the epoch nor the log's length reveals it."""
     node.append()
@@ -180,7 +181,7 @@ def test_lost_vote_is_detected(node: Node) -> None:
         node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_emptied_server_is_refused(node: Node) -> None:
     node.append()
     node.append()
@@ -191,7 +192,7 @@ def test_emptied_server_is_refused(node: Node) -> None:
         node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
     node.append()
     node.execute("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
@@ -200,7 +201,7 @@ def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
             node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_truncation_by_another_writer_is_not_reported_as_loss(node: Node) -> None:
     """The other writer is a tool, or the same node on another machine."""
     for _ in range(3):
@@ -239,7 +240,7 @@ def test_read_only_opens_do_not_make_a_restored_server_look_current(node: Node) 
         node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_interrupted_open_does_not_hide_lost_entries(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -260,7 +261,7 @@ def test_interrupted_open_does_not_hide_lost_entries(
         node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_earlier_watermark_still_applies_after_crash_before_flush(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -277,7 +278,7 @@ def test_earlier_watermark_still_applies_after_crash_before_flush(
         node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
     for _ in range(3):
         node.append()
@@ -287,12 +288,13 @@ def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
     assert node.last() == 1
 
 
+@pytest.mark.slow
 def test_no_watermark_is_written_without_a_data_directory(node: Node) -> None:
     node.append(with_watermark=False)
     assert not list(node.place.iterdir())
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_loss_is_detected_under_another_url_of_the_server(node: Node) -> None:
     """For example, a lagging standby has taken over, or the port was added to the URL."""
     for _ in range(3):
@@ -358,7 +360,7 @@ def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> N
             node.last()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_new_store_on_an_emptied_server_is_accepted(node: Node) -> None:
     """This is what `mosaik log restore` produces."""
     for _ in range(3):
@@ -371,6 +373,7 @@ def test_new_store_on_an_emptied_server_is_accepted(node: Node) -> None:
     assert node.last() == 1
 
 
+@pytest.mark.slow
 def test_corrupt_watermark_is_not_replaced_by_an_older_one(node: Node) -> None:
     node.append()
     [old] = node.place.glob("*.watermark")
@@ -384,6 +387,7 @@ def test_corrupt_watermark_is_not_replaced_by_an_older_one(node: Node) -> None:
         node.last()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("known", "kept"), [(3, 5), (9, 9)])
 def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     tmp_path: Path, known: int, kept: int
@@ -402,7 +406,7 @@ def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     assert found.header.write_epoch == kept
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> None:
     """The expected file belongs to another store, as after inspecting a copy, and a third file is torn."""
     for _ in range(3):
@@ -423,6 +427,7 @@ def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> Non
     assert b"x" * 16 in [each.header.store for each in stores if each is not None]
 
 
+@pytest.mark.slow
 def test_address_distinguishes_servers_by_socket_and_defaults_file() -> None:
     addresses = {
         mariadb.address(StorageURL.parse(f"mariadb:///app?store=x{more}"))
@@ -431,6 +436,7 @@ def test_address_distinguishes_servers_by_socket_and_defaults_file() -> None:
     assert len(addresses) == 4
 
 
+@pytest.mark.slow
 def test_address_distinguishes_store_names_that_look_like_credentials() -> None:
     addresses = {
         mariadb.address(StorageURL.parse(f"mariadb://me:s3cret@host/app?store=raft%40{name}"))

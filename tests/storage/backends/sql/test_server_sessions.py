@@ -24,6 +24,8 @@ pytest.importorskip("sqlalchemy")
 
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 
+pytestmark = pytest.mark.slow
+
 
 def test_lock_applies_to_every_spelling_of_the_url(
     url: str, monkeypatch: pytest.MonkeyPatch
@@ -60,7 +62,6 @@ os.waitpid(-1, 0)
 """
 
 
-@pytest.mark.slow
 def test_forked_child_does_not_keep_the_lock_of_a_killed_node(url: str) -> None:
     """Like a multiprocessing worker, the child inherits the session's socket."""
     process = subprocess.Popen(

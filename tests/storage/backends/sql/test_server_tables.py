@@ -18,6 +18,8 @@ from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
 from tests.storage.backends.sql.servers import ServerUnderTest
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def fresh(subject: ServerUnderTest) -> Iterator[ServerUnderTest]:
@@ -37,7 +39,6 @@ def assert_store_works(where: ServerUnderTest, place: Path) -> None:
     store.close()
 
 
-@pytest.mark.slow_variants
 def test_open_leaves_an_application_alembic_table_alone(
     fresh: ServerUnderTest, tmp_path: Path
 ) -> None:
@@ -50,7 +51,6 @@ def test_open_leaves_an_application_alembic_table_alone(
 TABLES = ["mosaik_rows", "mosaik_meta", "mosaik_stores", "mosaik_version"]
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize("made", range(1, 5))
 def test_open_completes_interrupted_table_creation(
     fresh: ServerUnderTest, tmp_path: Path, made: int
@@ -64,7 +64,6 @@ def test_open_completes_interrupted_table_creation(
     assert_store_works(fresh, tmp_path)
 
 
-@pytest.mark.slow_variants
 def test_open_refuses_and_keeps_filled_tables_without_a_revision(
     fresh: ServerUnderTest, tmp_path: Path
 ) -> None:
@@ -75,7 +74,6 @@ def test_open_refuses_and_keeps_filled_tables_without_a_revision(
     assert fresh.execute("SELECT count(*) FROM mosaik_rows") == [(1,)]
 
 
-@pytest.mark.slow
 def test_open_creates_no_tables_while_another_session_holds_the_schema_lock(
     fresh: ServerUnderTest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,7 +88,6 @@ def test_open_creates_no_tables_while_another_session_holds_the_schema_lock(
     assert fresh.execute(tables, space=fresh.space) == [(0,)]
 
 
-@pytest.mark.slow_variants
 def test_store_names_are_compared_byte_by_byte(fresh: ServerUnderTest) -> None:
     for name, peer in [("Node", PEER), ("node", OTHER), ("node%20", PEER)]:
         open_storage(f"{fresh.base}&store={name}", peer=peer).close()
