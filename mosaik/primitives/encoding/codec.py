@@ -21,7 +21,7 @@ from mosaik.primitives.encoding.annotations import check_since
 from mosaik.primitives.encoding.canonical import container_header, encode_canonical, has_fixed_order
 from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.primitives.encoding.records import is_model, is_record
-from mosaik.primitives.encoding.round_trip import describe_loss, equal
+from mosaik.primitives.encoding.round_trip import describe_loss, equal, hides_changes
 from mosaik.primitives.encoding.type_info import (
     Record,
     added_fields,
@@ -178,18 +178,21 @@ def _from_json(of: type[object], value: Any) -> Any:
     raise ValueError(f"Expected a {of.__name__} of 64 hexadecimal digits")
 
 
-def decode_json(encoded: bytes | msgspec.Raw, of: Any, class_name: str = "") -> Any:
+def decode_json(
+    encoded: bytes | msgspec.Raw, of: Any, class_name: str = "", *, construct: bool = False
+) -> Any:
     """Decode JSON as a value of any type that `Codec` supports.
 
-    ``class_name`` names the value's class, and stands in for a missing tag. Raise `ValueError` if the text is
-    not a value of the type, or has a field that the type lacks.
+    ``class_name`` names the value's class, and stands in for a missing tag. With ``construct``,
+    converters, validators and default factories run. Raise `ValueError` if the text is not a value
+    of the type, or has a field that the type lacks.
     """
     wire = wire_type(union_member(of, class_name))
     value = msgspec.json.decode(encoded, type=wire, dec_hook=_from_json)
     info = inspect.type_info(wire)
     if (unknown := UnknownFields(info)).are_possible:
         unknown.check(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
-    convert = from_wire(info)
+    convert = from_wire(info, construct=construct)
     return convert(value) if convert else value
 
 
@@ -206,6 +209,7 @@ class _Analysis(NamedTuple):
     decode: Convert
     to_wire: Convert | None = None
     to_canonical: Convert | None = None
+    trust_equality: bool = True
 
 
 @cached_by_type
@@ -224,7 +228,8 @@ def _analyse(of: Any) -> _Analysis:
     check_since(of)
     convert = to_wire(info)
     decode = _chained(decode, from_wire(info))
-    return _Analysis(decode, convert, convert and to_wire(info, canonical=True))
+    trust_equality = not any(map(hides_changes, walk(info)))
+    return _Analysis(decode, convert, convert and to_wire(info, canonical=True), trust_equality)
 
 
 class Codec(Generic[T]):
@@ -240,7 +245,7 @@ class Codec(Generic[T]):
         self.of = of
         self.limit = limit
         try:
-            decode, self._to_wire, self._to_canonical = self._analyse()
+            decode, self._to_wire, self._to_canonical, self.trust_equality = self._analyse()
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except RecursionError as error:
@@ -276,7 +281,7 @@ class Codec(Generic[T]):
         """Do `encode` and `validate` for one value, at a lower cost. It raises their errors."""
         try:
             encoded = self._encode(value)
-            if len(encoded) <= self.limit:
+            if len(encoded) <= self.limit and self.trust_equality:
                 received = self._decode(encoded)
                 if type(received) is type(value) and value == received:
                     if self._unknown is not None:
@@ -330,11 +335,14 @@ class Codec(Generic[T]):
         msgspec's encoder ignores the declared type; see `mosaik.primitives.encoding.round_trip`.
         """
         decode, unknown = self._decode, self._unknown
+        trust = self.trust_equality
         try:
             for value, each in zip(values, encoded, strict=True):
                 received = decode(each)
-                if type(received) is not type(value) or not equal(value, received):
-                    problem = describe_loss(value, received, type_info(self.of))
+                if not (trust and type(received) is type(value) and equal(value, received)):
+                    problem = describe_loss(
+                        value, received, type_info(self.of), trust_equality=trust
+                    )
                     # The caller may have changed the value since it was encoded.
                     if problem and self._encode(value) == each:
                         raise TypeError(problem)

@@ -23,6 +23,7 @@ from msgspec.structs import asdict, astuple, force_setattr
 from mosaik.primitives.encoding.records import (
     build_model,
     build_object,
+    construct_record,
     fields_of,
     is_default,
     is_model,
@@ -59,10 +60,14 @@ def to_wire(root: inspect.Type, *, canonical: bool = False) -> Convert | None:
     return _ToWire(relevant, canonical=canonical).of(root) if relevant else None
 
 
-def from_wire(root: inspect.Type) -> Convert | None:
-    """Return the function that completes a decoded value, or None if values need none."""
+def from_wire(root: inspect.Type, *, construct: bool = False) -> Convert | None:
+    """Return the function that completes a decoded value, or None if values need none.
+
+    ``construct`` creates each object through its constructor, as the application would.
+    """
     relevant = parts_leading_to(root, has_stand_in)
-    return _FromWire(relevant).of(root) if relevant else None
+    converter = _Construct if construct else _FromWire
+    return converter(relevant).of(root) if relevant else None
 
 
 def _same(value: Any) -> Any:
@@ -252,5 +257,18 @@ class _FromWire(_Converter):
             if is_object:
                 return build_object(cls, values)
             return cls(**{name: value for name, value in values.items() if value is not UNSET})
+
+        return convert
+
+
+class _Construct(_FromWire):
+    def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
+        def convert(stand_in: Any) -> Any:
+            given = {
+                name: inner.get(name, _same)(value)
+                for name, value in asdict(stand_in).items()
+                if value is not UNSET
+            }
+            return construct_record(class_of(part), given)
 
         return convert

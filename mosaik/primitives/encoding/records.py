@@ -241,6 +241,23 @@ def build_object(cls: Any, values: dict[str, Any]) -> Any:
     return instance
 
 
+def construct_record(cls: Any, values: dict[str, Any]) -> Any:
+    """Call a record's constructor with values by field name. A field that it sets itself is left out."""
+    if is_model(cls):
+        if cls.__pydantic_root_model__:
+            return cls(**values)
+        if any(info.validation_alias for info in cls.model_fields.values()):
+            return cls.model_validate(values, by_alias=False, by_name=True)  # needs Pydantic 2.11
+        return cls.model_validate(values)
+    if is_attrs_class(cls):
+        keywords = {each.name: each.alias for each in cls.__attrs_attrs__ if each.init}
+    elif hasattr(cls, "__dataclass_fields__"):
+        keywords = {each.name: each.name for each in dataclasses.fields(cls) if each.init}
+    else:
+        return cls(**values)
+    return cls(**{keywords[name]: value for name, value in values.items() if name in keywords})
+
+
 def post_init_of(cls: Any) -> Any:
     """Return the method that a record's generated `__init__` calls last, or None."""
     return getattr(cls, "__attrs_post_init__" if is_attrs_class(cls) else "__post_init__", None)

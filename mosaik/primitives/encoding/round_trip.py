@@ -5,17 +5,20 @@ subclass, and `__post_init__` may modify a field each time it runs. The sender t
 each command with its decoded copy. If they differ, `describe_loss` decides whether the difference
 matters. It does not if msgspec converted a value to the declared type (a list passed for a tuple),
 or if equal content compares unequal (NaN, classes without `__eq__`).
+
+Equality is no proof if it ignores a field that `__post_init__` may set; see `hides_changes`.
 """
 
 import reprlib
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import is_object_class
+from mosaik.primitives.encoding.records import is_object_class, post_init_of
 from mosaik.primitives.encoding.type_info import class_of, is_any, members_of
 
 _ANY: Final = inspect.AnyType()
@@ -25,16 +28,30 @@ _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTuple
 _Part = tuple[str, Any, Any, inspect.Type]
 
 
-def describe_loss(sent: Any, received: Any, declared: inspect.Type, path: str = "") -> str:
+def hides_changes(part: inspect.Type) -> bool:
+    """Return True for a class with a post-init hook, and with a field that its equality ignores."""
+    if not isinstance(part, _RECORDS) or post_init_of(cls := class_of(part)) is None:
+        return False
+    compared = [each.compare for each in getattr(cls, "__dataclass_fields__", {}).values()]
+    compared += [each.eq and not each.eq_key for each in getattr(cls, "__attrs_attrs__", ())]
+    return not all(compared)
+
+
+def describe_loss(
+    sent: Any, received: Any, declared: inspect.Type, path: str = "", *, trust_equality: bool
+) -> str:
     """Describe the first part of a value that the round trip changed. Return "" if there is none."""
     # A class may define an equality that ignores what its subclass adds.
-    if equal(sent, received) and (type(sent) is type(received) or not _has_fields(_class(sent))):
+    is_equal = equal(sent, received) and (
+        type(sent) is type(received) or not _has_fields(_class(sent))
+    )
+    if is_equal and trust_equality:
         return ""
     declared = _member(declared, received)
-    if problem := _changed(sent, received, declared):
+    if not is_equal and (problem := _changed(sent, received, declared)):
         return f"at {path.lstrip('.')}, {problem}" if path else problem
     for step, before, after, of in _parts(sent, received, declared):
-        if problem := describe_loss(before, after, of, path + step):
+        if problem := describe_loss(before, after, of, path + step, trust_equality=trust_equality):
             return problem
     return ""
 
@@ -130,10 +147,14 @@ def _entries(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part
 def _items(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
     item: inspect.Type = getattr(declared, "item_type", _ANY)
     if type(received) in (set, frozenset):
-        # The items of a set cannot be paired. Only an item whose class did not arrive is examined.
+        # An item without an equal one cannot be paired. It is examined only if its class did not arrive.
         classes = set(map(type, received))
+        arrived = {each: each for each in received}
         for before in sent if received else ():
-            if type(before) not in classes and (before.__hash__ is None or before not in received):
+            if type(before) in classes:
+                with suppress(KeyError, TypeError):  # A list given for a set may hold anything.
+                    yield "[item]", before, arrived[before], item
+            elif before.__hash__ is None or before not in received:
                 yield "[item]", before, next(iter(received)), item
         return
     for number, (before, after) in enumerate(zip(sent, received, strict=False)):

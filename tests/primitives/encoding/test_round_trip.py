@@ -12,8 +12,9 @@ from decimal import Decimal
 from pathlib import Path
 from types import new_class
 from typing import Annotated, Any, ClassVar, Generic, NamedTuple, NewType, TypedDict, TypeVar, cast
-from uuid import UUID
+from uuid import UUID, uuid4
 
+import attrs
 import msgspec
 import pytest
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -261,3 +262,34 @@ def test_value_changed_after_encoding_is_accepted() -> None:
     encoded = codec.encode(value)
     value.append(2)
     codec.validate([value], [encoded])
+
+
+@attrs.frozen
+class TracedAttrs:
+    trace: UUID = attrs.field(init=False, eq=False)
+
+    def __attrs_post_init__(self) -> None:
+        object.__setattr__(self, "trace", uuid4())
+
+
+@dataclass(frozen=True)
+class Traced:
+    renews: bool = True
+    trace: UUID | None = field(default=None, compare=False)
+
+    def __post_init__(self) -> None:
+        if self.renews or self.trace is None:
+            object.__setattr__(self, "trace", uuid4())
+
+
+@pytest.mark.parametrize("container", [list, frozenset])
+@pytest.mark.parametrize("cls", [TracedAttrs, Traced])
+def test_hook_that_changes_an_uncompared_field_is_refused(cls: Any, container: Any) -> None:
+    with pytest.raises(CodecError, match=r"trace.*would arrive as"):
+        Codec[Any](container[cls]).encode_checked(container([cls()]))
+
+
+def test_hook_that_keeps_an_uncompared_field_is_accepted() -> None:
+    codec = Codec[Traced](Traced)
+    value = Traced(renews=False)
+    assert codec.decode(codec.encode_checked(value)).trace == value.trace
