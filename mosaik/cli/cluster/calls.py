@@ -1,7 +1,6 @@
 """``mosaik query`` and ``mosaik execute``: call the configured state machine with JSON arguments."""
 
 import asyncio
-import sys
 from typing import Any, Final
 
 import click
@@ -16,14 +15,13 @@ from mosaik.machines import StateMachine
 from mosaik.machines.calls import name_of
 from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.primitives.encoding.annotations import (
-    annotations_within,
     bare_type,
     bound_fields,
     class_in,
     union_members,
 )
 from mosaik.primitives.encoding.codec import decode_json
-from mosaik.primitives.encoding.records import is_model, is_record
+from mosaik.primitives.encoding.records import is_record
 
 _json_option: Final = click.option(
     "--json", "as_json", is_flag=True, help="Print the JSON on one line."
@@ -110,9 +108,7 @@ def _build(machine: StateMachine[Any, Any, Any], verb: str, name: str, arguments
 
 def _argument(name: str, text: msgspec.Raw, of: Any) -> Any:
     try:
-        # A model's validators and default factories run only at the caller, which is this process.
-        if any(is_model(part) for _, part in annotations_within(of)):
-            return sys.modules["pydantic"].TypeAdapter(of).validate_json(bytes(text))
-        return decode_json(text, of)
+        # Validators and default factories run only at the caller, which is this process.
+        return decode_json(text, of, construct=True)
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from error

@@ -2,29 +2,45 @@
 
 import json
 from collections import UserList, deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
+from copy import copy
+from dataclasses import fields
 from typing import Any
 
 import msgspec
 
 from mosaik.primitives.encoding.codec import to_plain
+from mosaik.primitives.encoding.records import is_attrs_class, is_model, is_object_class
 from mosaik.primitives.ids import Digest
 
 
 def format_value(value: object, *, indent: int | None = None) -> str:
     """Format a value as JSON. One that JSON cannot hold becomes a string with its ``repr``."""
     try:
-        text = json.dumps(msgspec.to_builtins(value, enc_hook=_convert))
+        text = json.dumps(msgspec.to_builtins(_simplify(value), enc_hook=_convert))
         # NaN and Infinity are not JSON, so they become strings.
         return json.dumps(json.loads(text, parse_constant=str), indent=indent)
     except (TypeError, ValueError, NotImplementedError, RecursionError):
         return json.dumps(repr(value))
 
 
+def _simplify(value: Any) -> Any:
+    """Replace what msgspec does not support, and attrs objects, whose private fields it would drop."""
+    cls: Any = value.__class__
+    if issubclass(cls, Mapping) or is_model(cls):
+        return {key: _simplify(item) for key, item in dict(value).items()}
+    if issubclass(cls, list | tuple | Set | deque | UserList):
+        return list(map(_simplify, value))
+    if issubclass(cls, msgspec.Struct):  # It keeps its tag and its renamed fields.
+        value = copy(value)
+        for name in cls.__struct_fields__:
+            msgspec.structs.force_setattr(value, name, _simplify(getattr(value, name)))
+    elif is_object_class(cls):
+        declared = cls.__attrs_attrs__ if is_attrs_class(cls) else fields(cls)
+        held = {each.name: getattr(value, each.name, msgspec.UNSET) for each in declared}
+        return {name: _simplify(item) for name, item in held.items() if item is not msgspec.UNSET}
+    return value
+
+
 def _convert(value: Any) -> Any:
-    items: Any = value
-    if isinstance(value, Mapping):
-        return dict(items)
-    if isinstance(value, deque | UserList):
-        return list(items)
     return value.hex() if isinstance(value, Digest) else to_plain(value)

@@ -14,6 +14,7 @@ from enum import Enum
 from pathlib import Path
 from uuid import UUID, uuid4
 
+import attrs
 import pydantic
 import pytest
 
@@ -40,6 +41,21 @@ class Parcel:
     courier: PeerId
 
 
+class Deposit(pydantic.BaseModel):
+    memo: bytes = pydantic.Field(default=b"", alias="Memo")
+
+
+class Withdrawal(Deposit):
+    pass
+
+
+@attrs.frozen
+class Line:
+    _sku: str = attrs.field(converter=str.upper)
+    count: int = attrs.field(validator=attrs.validators.gt(0))
+    payment: Deposit | Withdrawal
+
+
 class Shop(Machine, name="shop"):
     orders: deque[Order] = deque()
 
@@ -57,6 +73,10 @@ class Shop(Machine, name="shop"):
     @query
     def history(self) -> deque[Order]:
         return self.orders
+
+    @query
+    def echo(self, line: Line) -> tuple[Line, str]:
+        return line, repr(line.payment)
 
     @query
     def grid(self) -> dict[tuple[int, int], str]:
@@ -120,3 +140,15 @@ async def test_invalid_or_rejected_call_says_why_and_changes_nothing(run: Run) -
     ]:
         assert message in await run("execute", name, arguments, status=status)
     assert await run("query", "history") == "[]\n"
+
+
+async def test_arguments_are_built_by_their_constructors_with_tags_and_base64(run: Run) -> None:
+    line = {"_sku": "tea", "count": 1, "payment": {"_type": "Withdrawal", "memo": "YQ=="}}
+    assert json.loads(await run("query", "echo", json.dumps({"line": line}))) == [
+        {"_sku": "TEA", "count": 1, "payment": {"memo": "YQ=="}},
+        "Withdrawal(memo=b'a')",
+    ]
+    negative = json.dumps({"line": {**line, "count": -1}})
+    assert "must be > 0" in await run("query", "echo", negative, status=2)
+    misspelt = '{"order": {"count": 1, "idd": 2}}'
+    assert "unknown field `idd`" in await run("execute", "buy", misspelt, status=2)
