@@ -188,7 +188,7 @@ class _Killer:
     def on_acknowledged(self) -> None:
         self._acknowledged += 1
         self._arrived.set()
-        self._watchdog.on_progress()
+        self._watchdog.on_acknowledged()
 
     async def run(self, load: LoadGenerator) -> None:
         """Perform all kills, then tell the load generator to finish."""
@@ -236,8 +236,8 @@ class _Killer:
             self._report.failover.append(time.monotonic() - killed)
             story += f"; writes resumed after {self._report.failover[-1]:.3f} s"
         self._watchdog.report(story)
-        await node.start(timeout=inf)
-        await node.wait_online(timeout=inf)
+        await self._watchdog.wait_for(node.start(timeout=inf), node)
+        await self._watchdog.wait_for(node.wait_online(timeout=inf), node)
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():

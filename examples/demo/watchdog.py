@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 from mosaik._util.loops import run_together
 from mosaik.errors import MosaikError
 from mosaik.testing.processes.cluster import Cluster
+from mosaik.testing.processes.node import ClusterNode
 
 T = TypeVar("T")
 
@@ -51,54 +52,58 @@ def activity_of(pid: int) -> Activity:
 
 
 class Watchdog:
-    """Reports the demo's steps, and ends a run that has stalled."""
+    """Reports the demo's steps, and ends a wait that has stalled."""
 
     def __init__(self, cluster: Cluster, say: Callable[[str], None]) -> None:
         self._cluster = cluster
         self._say = say
         self._step = ""
-        self._waited = 0  # seconds since the last step or acknowledgement
-        self._idle = 0  # the last of those seconds, in which no node worked either
-        self._cpu_seconds: dict[int, float] = {}
+        self._acknowledged = 0
 
     def report(self, step: str) -> None:
         """Show a step to the user."""
         self._step = step
         self._say(step)
-        self.on_progress()
 
-    def on_progress(self) -> None:
-        self._waited = self._idle = 0
+    def on_acknowledged(self) -> None:
+        self._acknowledged += 1
 
-    async def wait_for(self, work: Awaitable[T]) -> T:
-        """Return the result of `work`. If the nodes stall, cancel it and raise `DemoStalled`."""
+    async def wait_for(self, work: Awaitable[T], node: ClusterNode | None = None) -> T:
+        """Return the result of `work`. If the nodes stall, cancel it and raise `DemoStalled`.
+
+        With `node`, only that node's work counts as progress, because the others can go on without it.
+        """
         results: list[T] = []
 
         async def finish() -> None:
             results.append(await work)
 
-        await run_together([finish(), self._watch()], until=asyncio.FIRST_COMPLETED)
+        await run_together([finish(), self._watch(node)], until=asyncio.FIRST_COMPLETED)
         return results[0]
 
-    async def _watch(self) -> None:
-        while self._idle < MAX_IDLE:
-            if self._waited and self._waited % MAX_IDLE == 0:
-                self._say(f"still waiting after {self._waited} s, because the nodes are busy")
-            await asyncio.sleep(1)
-            self._waited += 1
-            self._idle = 0 if self._nodes_are_working() else self._idle + 1
-        running = ", ".join(node.name for node in self._cluster if node.is_running)
+    async def _watch(self, only: ClusterNode | None) -> None:
+        nodes = [only] if only else list(self._cluster)
+        names = ", ".join(node.name for node in nodes)
+        waited = idle = 0
+        while idle < MAX_IDLE:
+            if waited and waited % MAX_IDLE == 0:
+                self._say(f"still waiting for {names} after {waited} s")
+            acknowledged = self._acknowledged
+            idle = 0 if await _are_working(nodes) else idle + 1
+            waited += 1
+            if only is None and self._acknowledged > acknowledged:
+                waited = idle = 0
         raise DemoStalled(
-            f"no node has made progress for {MAX_IDLE} s (last step: {self._step}; running: "
-            f"{running}); see the nodes' logs in {self._cluster.directory}"
+            f"{names} made no progress for {MAX_IDLE} s (last step: {self._step}); see the nodes' "
+            f"logs in {self._cluster.directory}"
         )
 
-    def _nodes_are_working(self) -> bool:
-        pids = [node.process.pid for node in self._cluster if node.is_running]
-        now = {pid: activity_of(pid) for pid in pids}
-        before = self._cpu_seconds
-        self._cpu_seconds = {pid: activity.cpu_seconds for pid, activity in now.items()}
-        return any(
-            activity.is_busy or activity.cpu_seconds - before.get(pid, 0.0) > _IDLE_CPU
-            for pid, activity in now.items()
-        )
+
+async def _are_working(nodes: list[ClusterNode]) -> bool:
+    """Wait a second, and return True if any of the nodes had work in it."""
+    before = {node.process.pid: activity_of(node.process.pid) for node in nodes if node.is_running}
+    await asyncio.sleep(1)
+    return any(
+        earlier.is_busy or activity_of(pid).cpu_seconds - earlier.cpu_seconds > _IDLE_CPU
+        for pid, earlier in before.items()
+    )

@@ -51,7 +51,7 @@ async def test_watchdog_waits_for_a_busy_node_and_says_so(
     assert "still waiting" in said[0]
 
 
-async def test_watchdog_waits_while_commands_are_acknowledged(
+async def test_acknowledgements_are_progress_of_the_group_but_not_of_one_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     watchdog = watching(monkeypatch, sends_heartbeats, [])
@@ -59,9 +59,12 @@ async def test_watchdog_waits_while_commands_are_acknowledged(
     async def acknowledge() -> None:
         for _ in range(3 * MAX_IDLE):
             await asyncio.sleep(0.9)
-            watchdog.on_progress()
+            watchdog.on_acknowledged()
 
     await watchdog.wait_for(acknowledge())
+    (node,) = watchdog._cluster
+    with pytest.raises(DemoStalled):
+        await watchdog.wait_for(acknowledge(), node)
 
 
 async def test_watchdog_names_the_step_when_all_nodes_are_idle(
@@ -69,7 +72,7 @@ async def test_watchdog_names_the_step_when_all_nodes_are_idle(
 ) -> None:
     watchdog = watching(monkeypatch, sends_heartbeats, [])
     watchdog.report("waiting for a leader")
-    with pytest.raises(DemoStalled, match=r"for 2 s .*waiting for a leader.*node-1.*logs in here"):
+    with pytest.raises(DemoStalled, match=r"node-1.*for 2 s .*waiting for a leader.*logs in here"):
         await watchdog.wait_for(asyncio.sleep(2 * MAX_IDLE))
 
 
