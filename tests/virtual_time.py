@@ -12,7 +12,8 @@ This clock advances in two ways:
 
 Unlike in the simulator, the event loop, threads, sockets and stores are real, so a run is not
 deterministic. The clock cannot see the work of another process, or the timers of another event loop. Mark
-a test ``real_time`` if it has either, or if it measures how long a step takes.
+a test ``real_time`` if it has either, or if it measures how long a step takes: the clock stands
+still while the event loop is blocked on a lock.
 """
 
 from __future__ import annotations
@@ -64,8 +65,9 @@ class VirtualClock:
         deadline = self.now() + seconds
         slept = 0.0
         while slept < seconds and self.now() < deadline:
+            began = time.perf_counter()
             _real_sleep(MAX_STEP / SPEED)
-            slept += MAX_STEP / SPEED
+            slept += min(time.perf_counter() - began, MAX_STEP)
         self._advance_to(deadline)  # The event loop is blocked, perhaps by this very call.
 
     def select(self, poll: Callable[[float], Events], timeout: float) -> Events:

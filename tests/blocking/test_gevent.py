@@ -110,7 +110,7 @@ def gunicorn(node: str, log: Path, options: list[str]) -> Generator[Callable[[st
         print(log.read_text())
 
 
-@pytest.mark.slow
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("options", [[], ["--preload"]], ids=["plain", "preload"])
 def test_gevent_worker_serves_requests_while_others_wait_and_exits_cleanly(
     network: Network, client: Client[Any, Any, Any], tmp_path: Path, options: list[str]

@@ -318,7 +318,7 @@ async def test_leader_with_full_disk_refuses_forwarded_commands(world: World) ->
 
 def slow_sync(batch: WriteBatch[Any]) -> None:
     """Simulate a slow sync."""
-    threading.Event().wait(0.1)
+    time.sleep(0.1)
 
 
 async def test_slow_sync_does_not_block_event_loop(world: World) -> None:
