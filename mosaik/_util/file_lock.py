@@ -1,15 +1,16 @@
-"""An exclusive lock between processes, based on `flock`.
+"""Locks between processes that belong to a descriptor, so that no other code can release them.
 
 The kernel releases the lock when the process ends, and the descriptor is closed on `exec`. A forked
 child would inherit the descriptor and keep the lock alive after the parent's death, so the child
 closes its copy immediately. That does not release the parent's lock.
 
-The file holds the owner's process id, for error messages only. It is never deleted, because two
-processes could then lock different files with the same name.
+The file of a `FileLock` holds the owner's process id, for error messages only. It is never deleted,
+because two processes could then lock different files with the same name.
 """
 
 import fcntl
 import os
+import struct
 import weakref
 from contextlib import suppress
 from pathlib import Path
@@ -25,7 +26,19 @@ class LockHeld(Exception):
         super().__init__(self.holder)
 
 
-class FileLock:
+class _Lock:
+    _descriptor = -1
+
+    def release(self) -> None:
+        """Release the lock. A second call does nothing."""
+        with _registry_lock:
+            descriptor, self._descriptor = self._descriptor, -1
+            if descriptor >= 0:
+                os.close(descriptor)
+            _held.discard(self)
+
+
+class FileLock(_Lock):
     """An exclusive lock, acquired on construction.
 
     Raises:
@@ -35,7 +48,6 @@ class FileLock:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._descriptor = -1
         with _registry_lock:
             self._acquire()
         with suppress(OSError):  # a node must be able to start on a full disk
@@ -56,16 +68,34 @@ class FileLock:
         self._descriptor = descriptor
         _held.add(self)
 
-    def release(self) -> None:
-        """Release the lock. A second call does nothing."""
+
+class EngineLock(_Lock):
+    """Takes over the POSIX record lock of a database library. Release it after closing the database.
+
+    A process loses its POSIX locks on a file when it closes *any* descriptor of that file, as a backup
+    job in the application does. Other programs then take the database for unused. A lock on the open
+    file description excludes the same programs, and lasts. Without those, as on macOS, this does nothing.
+    """
+
+    def take_over(self, path: Path, start: int, length: int, *, exclusive: bool = False) -> None:
+        """Lock a range of bytes that the library has locked, and will not lock again.
+
+        The two kinds of lock conflict even within a process, so the library's gives way first. A shared
+        lock leaves no gap. For an ``exclusive`` one, the library must hold another range meanwhile.
+        """
+        if not hasattr(fcntl, "F_OFD_SETLK"):
+            return
         with _registry_lock:
-            descriptor, self._descriptor = self._descriptor, -1
-            if descriptor >= 0:
-                os.close(descriptor)
-            _held.discard(self)
+            self._descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+            _held.add(self)
+        weaker = fcntl.LOCK_UN if exclusive else fcntl.LOCK_SH | fcntl.LOCK_NB
+        fcntl.lockf(self._descriptor, weaker, length, start)
+        kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
+        request = struct.pack("hhqqi4x", kind, os.SEEK_SET, start, length, 0)  # struct flock
+        fcntl.fcntl(self._descriptor, fcntl.F_OFD_SETLK, request)
 
 
-_held: Final[weakref.WeakSet[FileLock]] = weakref.WeakSet()
+_held: Final[weakref.WeakSet[_Lock]] = weakref.WeakSet()
 #: Blocks a fork while `_held` and the descriptors disagree, since the child would keep its copy. It
 #: is reentrant because a finalizer may release a lock at any time.
 _registry_lock: Final = RLock()

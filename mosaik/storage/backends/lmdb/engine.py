@@ -54,6 +54,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from mosaik._util.descriptors import close_on_exec
+from mosaik._util.file_lock import EngineLock
 from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
@@ -122,6 +123,7 @@ class LmdbEngine:
                 f"max_map_size={options.max_map_size}"
             )
         self._lmdb = lmdb
+        self._lock = EngineLock()
         self._url = url
         self._path = path
         self._max_map_size = options.max_map_size
@@ -137,6 +139,8 @@ class LmdbEngine:
         with self._translate_errors():
             self._environment = self._open(options)
             try:
+                # A program that can lock this byte resets the table of readers and the mutexes.
+                self._lock.take_over(path / "lock.mdb", 0, 1)
                 self._extend_file()
                 # Create the databases only in a new file. In a used one, a missing database is
                 # corruption.
@@ -146,7 +150,7 @@ class LmdbEngine:
                 # LMDB does not sync the directory after creating its files.
                 sync_directory(path)
             except BaseException:  # close the files on any failure
-                self._environment.close()
+                self.close()
                 raise
 
     def _open(self, options: LmdbOptions) -> lmdb.Environment:
@@ -166,6 +170,7 @@ class LmdbEngine:
             str(self._path),
             map_size=options.map_size,
             max_dbs=2,
+            max_spare_txns=0,  # only a POSIX lock would protect an idle reader's slot
             sync=True,
             metasync=True,
             readahead=False,  # the log is read in order, and the map shares the page cache
@@ -406,6 +411,7 @@ class LmdbEngine:
 
     def close(self) -> None:
         self._environment.close()
+        self._lock.release()
 
 
 def _key(log: bytes, index: int) -> bytes:

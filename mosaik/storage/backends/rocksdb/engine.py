@@ -42,6 +42,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from mosaik._util.file_lock import EngineLock
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -148,6 +149,7 @@ class RocksdbEngine:
         if not 1 << 16 <= options.write_buffer <= 1 << 30:
             raise ConfigError(f"write_buffer={options.write_buffer} must be between 64KiB and 1GiB")
         self._rocksdict = rocksdict
+        self._lock = EngineLock()
         self._url = url
         self._path = path
         self._reserve = _RESERVE * options.write_buffer
@@ -163,7 +165,9 @@ class RocksdbEngine:
         with self._translate_errors(), ExitStack() as undo:
             undo.callback(self._saved_copy.restore)  # A failed open leaves the files as they were.
             self._db = self._open(options)
+            undo.callback(self._lock.release)
             undo.callback(self._db.close)
+            self._lock.take_over(path / "LOCK", 0, 0)
             self._check_format()
             self._settings = self._read_settings()
             undo.pop_all()
@@ -360,7 +364,8 @@ class RocksdbEngine:
         )
 
     def close(self) -> None:
-        with self._translate_errors():
+        with self._translate_errors(), ExitStack() as held:
+            held.callback(self._lock.release)
             try:
                 self._reclaimer.wait()
                 # Leave no write-ahead log to replay, so that the next open is fast.

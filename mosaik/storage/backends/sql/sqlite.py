@@ -23,7 +23,8 @@ when the disk is nearly full, every commit starts with an empty WAL, and segment
 database file into the reserve.
 
 The connection holds SQLite's exclusive lock. This keeps other writers out, and avoids the
-shared-memory index, whose state could differ from the disk's.
+shared-memory index, whose state could differ from the disk's. An `EngineLock` makes it last: a program
+that got in would delete the WAL when it closes the database.
 """
 
 import os
@@ -36,6 +37,7 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik._util.file_lock import EngineLock
 from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
@@ -58,6 +60,8 @@ _WAL_LIMIT: Final = 2 * _CHECKPOINT_BYTES
 _DELETION_BYTES: Final = 1024
 #: A ``max_page_count`` that is no limit. SQLite lowers it to the highest that it supports.
 _MAX_PAGES: Final = (1 << 32) - 2
+#: The offset and length of the bytes that every reader locks: SHARED_FIRST and SHARED_SIZE in os.h.
+_READER_BYTES: Final = (0x40000002, 510)
 _SYNCHRONOUS: Final = {0: "OFF", 1: "NORMAL", 2: "FULL", 3: "EXTRA"}
 _REPORTED: Final = ("locking_mode", "page_size")
 _WAL_CORRUPT: Final = (
@@ -113,6 +117,7 @@ class SqliteEngine:
         self._url = url
         self._path = path
         self._is_open = True
+        self._lock = EngineLock()
         self._wal_bytes = 0
         self._space = FreeSpace(path.parent)
         self._is_limited = False
@@ -128,6 +133,7 @@ class SqliteEngine:
                 self._driver = _connect_driver(path)
                 self._cursor = self._driver.cursor()
                 self._configure()
+                self._lock.take_over(path, *_READER_BYTES, exclusive=True)
                 valid_frames = _count_valid_frames(self._cursor)
                 self._saved_copy.keep_if_needed(valid_frames)
                 if self._saved_copy.proves_loss(valid_frames):
@@ -359,6 +365,7 @@ class SqliteEngine:
             # after the connection is closed.
             self._cursor.close()
             self._driver.close()  # This checkpoints the WAL and deletes it.
+        self._lock.release()
         self._saved_copy.restore()
 
 
