@@ -23,6 +23,9 @@ Even a deletion needs new pages. So segments are refused while a reserve is stil
 map and on the disk. Pages that a transaction frees can be reused only after the next one. If a
 commit finds no space, the engine therefore makes a trivial one and tries again.
 
+No page is reused while an older reader exists, and a program that is killed while it reads stays in the
+table of readers. The engine clears such entries regularly, and whenever it checks for space.
+
 Reading a mapped page beyond the end of a truncated file would kill the process with SIGBUS. So the
 engine first extends the file with zeros, which are later reported as corruption. Corrupt tree pages
 can still crash the process, because LMDB trusts them. `examine_storage` checks them in Python,
@@ -78,6 +81,8 @@ _TREE_OVERHEAD: Final = 1 << 18
 _MAP_RESERVE: Final = 16
 #: Bytes written between two checks of the reserves.
 _CHECK_INTERVAL: Final = 1 << 20
+#: Commits between two searches for dead readers.
+_READER_CHECK_INTERVAL: Final = 32
 #: The most bytes of zeros that are written ahead of the last page. A small file gets a quarter of its size.
 _MAX_AHEAD: Final = 1 << 20
 #: Zeros are written ahead only for transactions that store at most this many bytes.
@@ -131,6 +136,7 @@ class LmdbEngine:
         self._space = FreeSpace(path)
         #: The bytes of pages that can be written before the reserves are checked again.
         self._budget = 0
+        self._commits = 0
         #: An estimate of the bytes in the file after its last page.
         self._ahead = 0
         #: The last transaction may have freed pages that cannot be reused yet.
@@ -259,6 +265,9 @@ class LmdbEngine:
         return None
 
     def commit(self, changes: Sequence[Change]) -> None:
+        self._commits += 1
+        if self._commits % _READER_CHECK_INTERVAL == 0:
+            self._clear_dead_readers()
         if size := segment_bytes(changes):
             size += PAGESIZE * sum([len(each.segments) for each in changes])
             self._require_space(size)
@@ -268,6 +277,7 @@ class LmdbEngine:
         try:
             self._commit_growing(changes)
         except StorageFull:
+            self._clear_dead_readers()
             if not self._has_pinned_pages:
                 raise
             self._commit_growing([Change(log=log, meta=self.meta(log)) for log in self.logs()[:1]])
@@ -275,9 +285,14 @@ class LmdbEngine:
             self._commit_growing(changes)
         self._has_pinned_pages = True
 
+    def _clear_dead_readers(self) -> None:
+        if self._environment.reader_check():
+            self._has_pinned_pages = True
+
     def _require_space(self, size: int) -> None:
         """Raise `StorageFull` if pages of this total size would use up a reserve."""
         if size > self._budget:
+            self._clear_dead_readers()
             with self._translate_errors(opening=False), self._environment.begin() as transaction:
                 stats = [transaction.stat(db) for db in (self._segments_db, self._meta_db)]
             used = sum(

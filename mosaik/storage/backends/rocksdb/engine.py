@@ -32,6 +32,7 @@ import ctypes
 import logging
 import os
 import re
+import resource
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -81,6 +82,8 @@ _BUFFERS: Final = 4
 _RESERVE: Final = 2 * _BUFFERS
 #: The size in bytes at which RocksDB starts a new info log or manifest. Both grow with every flush.
 _BOOKKEEPING_SIZE: Final = 1 << 19
+#: A store keeps at most one in this many of the process's file descriptors.
+_DESCRIPTOR_SHARE: Final = 8
 _FORMAT: Final = b"f"
 _FORMAT_1: Final = b"mosaik 1"
 #: The entries of RocksDB's OPTIONS file that `describe` reports.
@@ -88,6 +91,7 @@ _SETTINGS: Final = (
     "rocksdb_version",
     "wal_recovery_mode",
     "avoid_flush_during_recovery",
+    "max_open_files",
     "max_total_wal_size",
     "write_buffer_size",
 )
@@ -175,12 +179,17 @@ class RocksdbEngine:
 
     def _open(self, options: RocksdbOptions) -> Any:
         # Always pass options: without them, rocksdict would rewrite the mode in its config file.
+        # Unless the column family is named, it prefers the options of an earlier open.
+        def connect() -> Any:
+            families = {"default": _options(options)}
+            return self._rocksdict.Rdict(str(self._path), _options(options), families)
+
         try:
-            return self._rocksdict.Rdict(str(self._path), _options(options))
+            return connect()
         except Exception as error:  # rocksdict has no exception types
             if not (str(error).startswith(_CORRUPTION) and truncate_torn_batch(self._path)):
                 raise
-        return self._rocksdict.Rdict(str(self._path), _options(options))
+        return connect()
 
     @contextmanager
     def _translate_errors(self) -> Generator[None]:
@@ -387,6 +396,11 @@ def _options(options: RocksdbOptions) -> Any:
     opts.set_compression_type(rocksdict.DBCompressionType.none())
     # A compaction after a prune rewrites the file that holds the boundary, so files are small.
     opts.set_target_file_size_base(options.write_buffer)
+    # By default every table file stays open, and a long log takes the application's last descriptor.
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    opts.set_max_open_files(min(limit, 1 << 20) // _DESCRIPTOR_SHARE)
+    opts.set_table_cache_num_shard_bits(0)  # Each shard would round its share up.
+    opts.set_max_file_opening_threads(1)
     opts.set_max_manifest_file_size(_BOOKKEEPING_SIZE)
     opts.set_manifest_preallocation_size(_BOOKKEEPING_SIZE)
     opts.set_max_log_file_size(_BOOKKEEPING_SIZE)

@@ -1,0 +1,58 @@
+"""The engines keep their settings, and bound the space and descriptors that they use."""
+
+from __future__ import annotations
+
+import os
+import resource
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from mosaik.storage.backends.lmdb.engine import LmdbEngine, LmdbOptions
+from mosaik.storage.backends.rocksdb.engine import RocksdbEngine, RocksdbOptions
+from mosaik.storage.engine import Change
+from mosaik.storage.url import Size
+from tests.storage.stores import require
+
+LOG = b"a" * 32
+SMALL = RocksdbOptions(write_buffer=Size(1 << 16))
+
+
+def test_lmdb_reuses_pages_after_reader_has_exited(tmp_path: Path) -> None:
+    require("lmdb")
+    reader = "import lmdb, os; t = lmdb.open('.', readonly=True).begin(); os._exit(0)"
+    with closing(LmdbEngine(tmp_path, LmdbOptions(), "lmdb")) as engine:
+        engine.commit([Change(log=LOG, meta=b"first")])
+        subprocess.run([sys.executable, "-c", reader], cwd=tmp_path, check=True)
+        for vote in range(300):
+            engine.commit([Change(log=LOG, meta=b"%d" % vote)])
+    assert (tmp_path / "data.mdb").stat().st_size < 300 * resource.getpagesize()
+
+
+def test_rocksdb_reopens_with_the_options_that_it_is_given(tmp_path: Path) -> None:
+    require("rocksdb")
+
+    def settings(name: str, options: RocksdbOptions) -> list[str]:
+        RocksdbEngine(tmp_path / name, options, "rocksdb").close()
+        return max((tmp_path / name).glob("OPTIONS-*")).read_text().splitlines()
+
+    settings("used", RocksdbOptions())
+    assert settings("used", SMALL) == settings("new", SMALL)
+
+
+@pytest.mark.slow
+def test_rocksdb_with_many_files_keeps_few_open(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    require("rocksdb")
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 256))
+    before = len(os.listdir("/proc/self/fd"))
+    with closing(RocksdbEngine(tmp_path, SMALL, "rocksdb")) as engine:
+        for index in range(300):
+            engine.commit([Change(log=LOG, segments=[(index, bytes(1 << 16))])])
+        assert len(engine.segments(LOG, 0, 300, 1 << 30)) == 300
+        assert len(list(tmp_path.glob("*.sst"))) > 100
+        assert len(os.listdir("/proc/self/fd")) - before < 64
