@@ -220,7 +220,8 @@ class StoragePoisoned(StorageError):
 class StorageLost(StoragePoisoned):
     """The connection to a database server was lost, so the outcome of the current write is unknown.
 
-    The store itself is not known to be faulty.
+    The store itself is not known to be faulty. A running node also reopens a store with this error
+    after one of its files was deleted or replaced.
     """
 
 

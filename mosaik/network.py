@@ -542,6 +542,7 @@ class _GroupsNode:
         self.network_id: Final = network.network_id
         self.durable: Final = running.identity.durable
         self.data_dir: Final = network.data_dir
+        self.restore_files: Final = running.identity.restore_files
         self.storage_url: Final = network.storage_url
         self.consensus: Final = network.config.consensus.settings()
         self.snapshots: Final = network.config.snapshots.settings()

@@ -169,6 +169,22 @@ tests:
               summary: "a cannot take snapshots"
               description: "Its log grows until the disk is full. Check the snapshot store; the node's log has the error."
 
+  - name: MosaikFilesLost
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="files_lost",severity="warning"}'
+        values: 1+0x40
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="files_unchecked",severity="warning"}'
+        values: 1 0+0x39
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: MosaikFilesLost
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: files_lost, severity: critical}
+            exp_annotations:
+              summary: "Files of a are lost or unreadable"
+              description: "Do not kill the node. Its log names the files; see Lost files in the runbook."
+
   - name: MosaikFrequentLeaderChanges
     interval: 15s
     input_series:

@@ -92,6 +92,15 @@ groups:
           summary: "{{ $labels.instance }} cannot take snapshots"
           description: "Its log grows until the disk is full. Check the snapshot store; the node's log has the error."
 
+      - alert: MosaikFilesLost
+        expr: mosaik_problems{code=~"files_lost|files_unchecked|snapshot_missing"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Files of {{ $labels.instance }} are lost or unreadable"
+          description: "Do not kill the node. Its log names the files; see Lost files in the runbook."
+
       - alert: MosaikFrequentLeaderChanges
         expr: increase(mosaik_leader_changes_total[15m]) / (mosaik_groups > 0) > 4
         for: 5m

@@ -17,6 +17,8 @@ from pathlib import Path
 from threading import RLock
 from typing import Final
 
+from mosaik._util.fs import is_open_at
+
 
 class LockHeld(Exception):
     """The lock is already held. ``holder`` describes the process that holds it, for error messages."""
@@ -47,7 +49,20 @@ class FileLock(_Lock):
     """
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self.path: Final = path
+        self._lock()
+
+    def restore(self) -> bool:
+        """Lock again if the file was deleted or replaced, and return True if so. Raises `OSError`."""
+        if is_open_at(self._descriptor, self.path):
+            return False
+        try:
+            self._lock()
+        except LockHeld as error:
+            raise OSError(f"{error.holder} has locked {self.path}") from error
+        return True
+
+    def _lock(self) -> None:
         with _registry_lock:
             self._acquire()
         with suppress(OSError):  # a node must be able to start on a full disk
@@ -55,7 +70,7 @@ class FileLock(_Lock):
             os.pwrite(self._descriptor, str(os.getpid()).encode(), 0)
 
     def _acquire(self) -> None:
-        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
@@ -65,6 +80,7 @@ class FileLock(_Lock):
         except OSError:
             os.close(descriptor)
             raise
+        self.release()
         self._descriptor = descriptor
         _held.add(self)
 

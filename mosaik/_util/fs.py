@@ -6,6 +6,7 @@ loss only after its directory has been synced too.
 
 import os
 import sys
+import weakref
 from pathlib import Path
 
 
@@ -44,3 +45,42 @@ def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:
         os.fdatasync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def stat_if_exists(path: Path) -> os.stat_result | None:
+    try:
+        return path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def is_open_at(descriptor: int, path: Path) -> bool:
+    """Return True if a path still leads to an open file."""
+    found = stat_if_exists(path)
+    return found is not None and os.path.samestat(found, os.fstat(descriptor))
+
+
+class HeldDirectory:
+    """A directory that is kept open, to tell whether it was deleted or lives on elsewhere."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._open()
+
+    def _open(self) -> None:
+        self._descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._finalizer = weakref.finalize(self, os.close, self._descriptor)
+
+    def restore(self) -> None:
+        """Create the directory again if it was deleted. Raise `OSError` if it was moved or unmounted."""
+        if is_open_at(self._descriptor, self.path):
+            return
+        if os.fstat(self._descriptor).st_nlink:
+            raise OSError(f"the directory {self.path} was moved or unmounted")
+        make_directory(self.path)
+        close_deleted = self._finalizer
+        self._open()
+        close_deleted()
+
+    def close(self) -> None:
+        self._finalizer()

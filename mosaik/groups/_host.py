@@ -50,6 +50,10 @@ class HostNode(Protocol):
     @property
     def badges(self) -> Badges: ...
 
+    def restore_files(self) -> list[Path]:
+        """See `Identity.restore_files`."""
+        ...
+
     def entry(self) -> SignedPeerEntry: ...
 
     def members(self, group: Digest) -> Iterable[SignedPeerEntry]:

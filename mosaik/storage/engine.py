@@ -13,8 +13,8 @@ kinds of opaque value:
   splits segments when it truncates or prunes, so an engine never looks inside one.
 - A *meta* is one value per log of a few hundred bytes. It is replaced whenever it changes.
 
-An engine may also implement `Fenced` or `SavesCopy`. `mosaik.storage.EnginePlugin` turns it into a
-backend.
+An engine may also implement `Fenced`, `ListsFiles` or `SavesCopy`. `mosaik.storage.EnginePlugin` turns it
+into a backend.
 """
 
 from collections.abc import Callable, Sequence
@@ -235,4 +235,20 @@ class SavesCopy(Protocol):
 
     def discard_saved_copy(self) -> None:
         """Delete the saved copy. The framework calls this once it has found all acknowledged data."""
+        ...
+
+
+@runtime_checkable
+class ListsFiles(Protocol):
+    """The extra members of an `Engine` that can still be read after its files were deleted or replaced.
+
+    A running node checks those files every second, and copies the engine if one is lost.
+    """
+
+    def files(self) -> dict[Path, bool]:
+        """Return the files that the engine now depends on and never replaces; True if one never shrinks."""
+        ...
+
+    def refresh(self) -> None:
+        """Prepare for reads that show what the files hold, rather than a cache."""
         ...

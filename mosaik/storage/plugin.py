@@ -37,6 +37,7 @@ from mosaik.errors import (
 )
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Engine, Layout, Location, Probe
+from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.open import (
     StoreFiles,
@@ -182,6 +183,10 @@ class EnginePlugin(Plugin[O]):
             is_named = url.host or url.path
             key = self.address(url) if is_named else f"{self.scheme}#{next(_memory_store_numbers)}"
 
+        def connect_at(path: Path) -> Engine:
+            moved = StorageURL.from_path(self.scheme, path, url.query)
+            return self.connect(Location(url=moved, path=path), options)
+
         def open_() -> EngineStore:
             with translate_open_errors(display_url):
                 if files is not None:
@@ -196,6 +201,7 @@ class EnginePlugin(Plugin[O]):
                     sidecars=files.sidecars if files is not None else None,
                     remote_watermark=remote_watermark,
                     is_engine_file=store_file_matcher(location.path, self.files),
+                    place=EnginePlace(files.path, connect_at) if files else None,
                 )
 
         return share(key, options, open_, peer=peer)

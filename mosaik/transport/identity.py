@@ -9,11 +9,13 @@ from __future__ import annotations
 import os
 import secrets
 import warnings
+from contextlib import suppress
 from pathlib import Path
+from threading import RLock
 from typing import Final, Self
 
 from mosaik._util.file_lock import FileLock, LockHeld
-from mosaik._util.fs import sync_directory
+from mosaik._util.fs import HeldDirectory, sync_directory
 from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
@@ -47,6 +49,9 @@ class Identity:
         self.data_dir: Final = data_dir
         self.durable: Final = durable
         self._lock = lock
+        self._directory = HeldDirectory(lock.path.parent) if lock is not None else None
+        self._key_file: Path | None = None
+        self._mutex = RLock()
 
     @property
     def peer(self) -> PeerId:
@@ -88,19 +93,45 @@ class Identity:
                 "choose another data_dir or change the permissions"
             ) from error
         lock = DirectoryLock(directory / LOCK_NAME)
+        key_file = directory / KEY_NAME if secret is None else None
         try:
             if secret is None:
                 secret = _load_or_create_key(directory / KEY_NAME, allow_group_access)
+            identity = cls(secret, data_dir=directory, durable=True, lock=lock)
         except BaseException:  # release the lock on any failure
             lock.release()
             raise
-        return cls(secret, data_dir=directory, durable=True, lock=lock)
+        if (
+            key_file is not None and not key_file.is_symlink()
+        ):  # A link keeps the key off this disk.
+            identity._key_file = key_file
+        return identity
+
+    def restore_files(self) -> list[Path]:
+        """Write the lock and the key again if they were lost, and return those that were. This call blocks.
+
+        Raises:
+            OSError, ConfigError: The directory was moved, is in use or cannot be written.
+        """
+        with self._mutex:
+            lock, directory, key_file = self._lock, self._directory, self._key_file
+            if lock is None or directory is None:
+                return []
+            directory.restore()
+            lost = [lock.path] if lock.restore() else []
+            if key_file is not None and not _holds_key(key_file, self.secret):
+                with suppress(FileNotFoundError):
+                    key_file.rename(f"{key_file}-{secrets.token_hex(4)}.replaced")
+                write_key_file(key_file, self.secret)
+                lost.append(key_file)
+            return lost
 
     def close(self) -> None:
         """Release the lock on the data directory."""
         if self._lock is not None:
             self._lock.release()
             self._lock = None
+        self._directory = None  # It is closed once no thread uses it.
 
     def __repr__(self) -> str:
         return f"Identity(peer={self.peer.short}, data_dir={self.data_dir}, durable={self.durable})"
@@ -114,6 +145,14 @@ def _load_or_create_key(path: Path, allow_group_access: bool | None) -> SecretKe
     secret = SecretKey.generate()
     write_key_file(path, secret)
     return secret
+
+
+def _holds_key(path: Path, secret: SecretKey) -> bool:
+    try:
+        with path.open("rb") as file:
+            return bytes.fromhex(file.read(_MAX_FILE).decode("ascii")) == secret.reveal()
+    except (FileNotFoundError, ValueError):
+        return False
 
 
 def read_key_file(path: Path, *, allow_group_access: bool | None = None) -> SecretKey:
@@ -171,5 +210,5 @@ class DirectoryLock(FileLock):
 
     def __del__(self) -> None:
         if self._descriptor >= 0:
-            warnings.warn(f"the lock {self._path} was not released", ResourceWarning, stacklevel=2)
+            warnings.warn(f"the lock {self.path} was not released", ResourceWarning, stacklevel=2)
             self.release()

@@ -130,6 +130,9 @@ class FakeNode:
     def peers(self) -> Iterable[SignedPeerEntry]:
         return [entry for peer, entry in self.world.entries.items() if peer != self.peer]
 
+    def restore_files(self) -> list[Path]:
+        return []
+
     def bootstrap_status(self) -> BootstrapStatus:
         return BootstrapStatus()
 

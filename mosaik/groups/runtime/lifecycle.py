@@ -62,6 +62,7 @@ from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.runtime.driver import Driver
+from mosaik.groups.runtime.file_watch import FileWatch
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
@@ -98,7 +99,7 @@ _FAILURE_RESET_AFTER: Final = 60.0
 #: Seconds before a failed store is reopened. The delay doubles with each attempt, up to the maximum.
 _MIN_BACKOFF: Final = 0.2
 _MAX_BACKOFF: Final = 10.0
-#: Seconds between checks that a remote store still belongs to this node.
+#: Seconds between checks that the store still belongs to this node and has its files.
 _OWNERSHIP_CHECK_INTERVAL: Final = 1.0
 #: Heartbeat intervals that a closing voter waits for a promotion. A replacement takes about five.
 _PROMOTION_HEARTBEATS: Final = 12
@@ -176,6 +177,9 @@ class RunningGroup:
         self.requests = Requests(port, self.host)
         self.snapshots = SnapshotManager(port, self.host, policy)
         self.transfers = SnapshotTransfers(port, self.snapshots)
+        self.files = FileWatch(
+            node, peering.group_ids(), self.activity, self.snapshots, self.retired_keys
+        )
         self._repair_fetcher = RepairFetcher(
             port.bonds,
             lambda: port.view is not None and port.view.last_index > 0,
@@ -332,6 +336,7 @@ class RunningGroup:
             self._interrupt = self._loop.create_future()
             self.snapshots.attach(self._open_archive(opened), opened.checksum_at)
             self.opened = opened
+            self.files.attach(opened)
             self.guard.attach(opened.describe().url, opened.logs_with_commands)
             self._driver.attach(core, opened)
             self._repair_fetcher.reader = opened.read_for_repair
@@ -351,6 +356,7 @@ class RunningGroup:
                 await self._delete_snapshots()
         finally:
             self.opened = None
+            self.files.detach()
             if self.has_ended:
                 self._driver.stop(self.terminated)
             else:
@@ -420,7 +426,7 @@ class RunningGroup:
         return self.opened.store if self.opened is not None else None
 
     async def _wait_for_interrupt(self, opened: OpenedLog) -> StorageError | None:
-        if not opened.store.is_remote:
+        if not opened.store.needs_checks:
             return await self._interrupt
         watcher = self._loop.create_task(self._watch_ownership(opened))
         try:
@@ -430,7 +436,7 @@ class RunningGroup:
             await asyncio.gather(watcher, return_exceptions=True)
 
     async def _watch_ownership(self, opened: OpenedLog) -> None:
-        """Check periodically that a remote store still belongs to this node.
+        """Check periodically that the store still belongs to this node and has its files.
 
         An idle node writes nothing. Without this check it would keep serving strong queries after
         another process has taken over the store. One group checks for all that share the store.
@@ -538,6 +544,7 @@ class RunningGroup:
         try:
             await self._await_promotion()
             await self.drain_requests()
+            await self.files.finish(self._stop)
             await self._release_role()
             await self._await_clearance()
             await self._await_verdicts()

@@ -39,7 +39,8 @@ class RetiredKeys:
         self._activity: Final = activity
         # The family outlasts a change of the group's parameters.
         self._path: Final = data_dir and data_dir / "retired-keys" / config.family.hex()
-        self._keys.retire_before(self._read())
+        self._on_disk = self._read()
+        self._keys.retire_before(self._on_disk)
         self._recorded = self._keys.floor
         self._lock: Final = asyncio.Lock()
         self._saving: asyncio.Task[object] | None = None
@@ -69,8 +70,16 @@ class RetiredKeys:
                     failure = self._failure(error)
                     self._activity.record("keys_not_recorded", str(failure), logging.ERROR)
                     return failure
-                self._recorded = floor
+                self._recorded = self._on_disk = floor
         return None
+
+    def restore(self) -> list[Path]:
+        """Record the floor again if its record was deleted, and return the record if so. This call blocks."""
+        floor = self._on_disk
+        if self._path is None or not floor or self._read() >= floor:
+            return []
+        make_directory(self._path / str(floor))
+        return [self._path]
 
     def _failure(self, error: OSError) -> StorageUnavailable:
         return StorageUnavailable(

@@ -89,6 +89,22 @@ CATALOG: Final = {
         "The store has {size:,} bytes and its quota is {quota:,}, so it refuses to grow.",
         "Delete keys, or raise the quota with `mosaik kv quota`. Writes then continue by themselves.",
     ),
+    "snapshot_missing": (
+        "critical",
+        "The snapshot that this node's log depends on is lost, and has not been taken again yet.",
+        "Do not stop the node: it holds the state in memory. Make the snapshot store writable.",
+    ),
+    "files_lost": (
+        "warning",
+        "Files of this node, such as {name}, were deleted or replaced in the last ten minutes.",
+        "The node writes again what it still holds. Find and stop the program that did it.",
+    ),
+    "files_unchecked": (
+        "warning",
+        "Checking or restoring the files that a restart needs failed with {error}.",
+        "Check the data directory and the snapshot store before you stop the node. Its log has the "
+        "error.",
+    ),
     "suspect_tail": (
         "warning",
         "The end of this node's log is unreadable, so the node does not count towards the quorum.",
@@ -197,6 +213,12 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("quarantined")
     if view.lost:
         yield problem("cluster_lost")
+    if running.files.recent_loss:
+        yield problem("files_lost", name=running.files.recent_loss)
+    if running.files.error:
+        yield problem("files_unchecked", error=running.files.error)
+    if running.snapshots.is_missing:
+        yield problem("snapshot_missing")
     if view.suspect_index:
         yield problem("suspect_tail")
     if running.opened is not None and running.opened.recovered.sync_failure:

@@ -124,6 +124,15 @@ class Manifest:
             draft.replace(path)
             sync_directory(self._directory)
 
+    def restore(self, entry: ManifestEntry) -> list[Path]:
+        """Write an entry again unless its file still holds it. Return the file if it was written."""
+        path = self._path(entry.key, entry.machine)
+        with suppress(UnexpectedStore):
+            if self._read(path) == entry:
+                return []
+        self.put(entry)
+        return [path]
+
     def remove(self, entry: ManifestEntry) -> None:
         """Delete an entry that another one has superseded."""
         path = self._path(entry.key, entry.machine)

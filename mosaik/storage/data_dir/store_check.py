@@ -163,6 +163,10 @@ class StoreCheck:
         except StorageError as error:
             _logger.warning("group %s: %s", short(self._identity.group), error)
 
+    def restore(self) -> list[Path]:
+        """Write the open log's entry again if it was lost; see `Manifest.restore`."""
+        return self._manifest.restore(self._recorded) if self._recorded is not None else []
+
     def adopt(self, where: str, log: GroupLog[Any]) -> None:
         """Make sure that the node will accept a log that was just restored into the store ``where``.
 

@@ -20,6 +20,9 @@ from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 
 log = logging.getLogger("mosaik.storage")
 
+#: A file ends with a checksum of everything before it, of this many bytes.
+_ENDING = 16
+
 
 def shared_marker(group: bytes, peer: bytes) -> str:
     """Return the name of the object which says that a copy of the log refers to the same snapshots."""
@@ -45,6 +48,8 @@ class SnapshotArchive:
         self._marker = shared_marker(group, peer)
         #: The files that `retain` has warned of.
         self._warned: set[str] = set()
+        #: The endings of the files that are known to have been intact.
+        self._endings: dict[str, bytes] = {}
 
     async def apply_keys(self, needed: SnapshotRef | None) -> None:
         """Raise `StorageMismatch` if a snapshot's key is missing. Rewrite all that have a previous key."""
@@ -69,7 +74,9 @@ class SnapshotArchive:
                 encoder.add(chunk)
                 while encoder.has_block:
                     yield await run_in_thread(encoder.block)
-            yield await run_in_thread(encoder.finish)
+            rest = await run_in_thread(encoder.finish)
+            self._endings[name] = rest[-_ENDING:]
+            yield rest
 
         # Two snapshots of one index can differ. The second must not replace a file that the log names.
         name = self._name(last_included, os.urandom(8))
@@ -111,6 +118,31 @@ class SnapshotArchive:
         """Read a whole snapshot. Raise `InvalidSnapshot` unless it is this group's intact ``ref``."""
         await self._scan(ref.name, ref)
 
+    async def find_fault(
+        self, ref: SnapshotRef, *, thorough: bool = False
+    ) -> InvalidSnapshot | SnapshotUnavailable | None:
+        """Return why a snapshot is lost, or None if it is there. An outage of the store raises.
+
+        Unless ``thorough``, a file that was intact before is read in full only if its ending has changed.
+        """
+        ending = b""
+        with suppress(InvalidSnapshot, SnapshotUnavailable):
+            async with aclosing(self.store.get(ref.name, ref.size - _ENDING)) as blocks:
+                async for block in blocks:
+                    ending = (ending + block)[: _ENDING + 1]
+        try:
+            if thorough or ending != self._endings.get(ref.name):
+                await self.verify(ref)
+        except InvalidSnapshot as error:
+            return error
+        except SnapshotUnavailable as error:
+            if ref.name in await self.store.names(self._prefix):
+                raise
+            return error
+        if ending:
+            self._endings[ref.name] = ending
+        return None
+
     async def list(
         self, on_unreadable: Callable[[Exception], None] = lambda _: None
     ) -> builtins.list[SnapshotRef]:
@@ -133,6 +165,7 @@ class SnapshotArchive:
         them.
         """
         kept = {ref.name for ref in refs}
+        self._endings = {name: end for name, end in self._endings.items() if name in kept}
         await self.store.delete_partial(self._prefix)
         for name in sorted(await self.store.names(self._prefix)):
             if name not in kept and (clusters is None or await self._may_delete(name, clusters)):

@@ -30,6 +30,7 @@ from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavai
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.storage.engine import INTERRUPTS, Engine, Fenced, Layout, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
+from mosaik.storage.store.file_guard import EnginePlace, FileGuard
 from mosaik.storage.store.fork_safety import close_engine, register_engine
 from mosaik.storage.store.format.encrypted import EncryptedEngine, keys_for
 from mosaik.storage.store.format.metadata import STORE_KEY
@@ -76,7 +77,7 @@ class StoreLock(FileLock):
     def release(self) -> None:
         """See `FileLock.release`. A forked child calls this immediately for each inherited lock."""
         if self._descriptor >= 0 and self._pid != os.getpid():
-            _inherited_locks.add(self._path)
+            _inherited_locks.add(self.path)
         super().release()
 
 
@@ -200,6 +201,7 @@ def open_engine_store(
     sidecars: SidecarFiles | None = None,
     remote_watermark: Path | None = None,
     is_engine_file: Callable[[Path], bool] = lambda _: False,
+    place: EnginePlace | None = None,
 ) -> EngineStore:
     """Open an `EngineStore` without sharing it in this process.
 
@@ -212,8 +214,9 @@ def open_engine_store(
     with ExitStack() as undo:
         held = undo.enter_context(ExitStack())  # What the store releases after its engine.
         held.callback(track_files(lambda path: path in marks or is_engine_file(path)))
-        if sidecars is not None:
-            held.callback(StoreLock(sidecars.lock).release)
+        lock = StoreLock(sidecars.lock) if sidecars is not None else None
+        if lock is not None:
+            held.callback(lock.release)
         engine = register_engine(connect())
         undo.callback(close_engine, engine)
         sync_failure = _sync(engine, mark, url)
@@ -239,6 +242,7 @@ def open_engine_store(
             released=held.close,
             sync_failure=sync_failure,
             keys=keys,
+            guard=FileGuard(engine, watermark, lock, place, is_engine_file) if watermark else None,
         )
         if isinstance(readable, EncryptedEngine):
             store.wrap_engine(readable)

@@ -26,6 +26,7 @@ import os
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, TypeVar, overload
 
 from msgspec.structs import replace
@@ -36,6 +37,7 @@ from mosaik.errors import (
     MosaikError,
     SnapshotUnavailable,
     StorageClosed,
+    StorageError,
     StorageFull,
     StorageLocked,
     StorageLost,
@@ -50,6 +52,7 @@ from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, Fenced
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
+from mosaik.storage.store.file_guard import FileGuard
 from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
 from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
@@ -88,6 +91,7 @@ class EngineStore:
         released: Callable[[], None],
         sync_failure: SyncFailure | None = None,
         keys: Keys = (),
+        guard: FileGuard | None = None,
     ) -> None:
         #: The encryption keys, which also apply to the snapshots and backups of the store's logs.
         self.keys: Final = keys
@@ -102,6 +106,7 @@ class EngineStore:
         self.key: Final = key
         self._watermark = watermark
         self._on_release = released
+        self._guard = guard
         self._description = engine.describe()
         self._slots: dict[bytes, LogSlot] = {}
         self._poison: BaseException | None = None
@@ -272,10 +277,31 @@ class EngineStore:
     def header(self) -> Header | None:
         return self._watermark.header if self._watermark is not None else None
 
-    def check(self) -> None:
-        """Confirm that this process still owns a remote store, and poison the store if it does not."""
+    @property
+    def needs_checks(self) -> bool:
+        """True if `check` can find anything."""
+        return self.is_remote or self._guard is not None
+
+    @property
+    def lost_files(self) -> list[Path]:
+        return self._guard.lost if self._guard is not None else []
+
+    def guard_files(self) -> None:
+        """Have `check` and `close` look for lost files from now on; see `FileGuard`."""
         with self._lock, self.translate_errors():
             self._require_usable()
+            if self._guard is not None:
+                self._guard.start()
+
+    def check(self) -> None:
+        """Confirm that this process still has the store and its files, and poison the store if not."""
+        with self._lock, self.translate_errors():
+            engine = self._require_usable()
+            if self._guard is not None and not self._guard.check(engine):
+                self._mark_poisoned(self._guard.error())
+                raise self._poisoned_error()
+            if self.sync_failure.restore():
+                self._record_outside([*self._slots.values()])
             if self.fence is not None:
                 try:
                     self.fence.check()
@@ -621,6 +647,8 @@ class EngineStore:
             raise
         if self._watermark is not None:
             self._watermark.record_commit()
+        if self._guard is not None:
+            self._guard.on_commit(changes)
 
     def acknowledge(self, group: bytes, mark: Mark) -> None:
         """Set a log's mark in memory. The next flush writes it."""
@@ -668,7 +696,9 @@ class EngineStore:
             raise StorageLocked("the log is open; close its group first", url=self.url)
         return engine
 
-    def _poisoned_error(self) -> StoragePoisoned:
+    def _poisoned_error(self) -> StorageError:
+        if self._guard is not None and self._guard.lost:
+            return self._guard.error()
         if isinstance(self._poison, StorageLost):
             return StorageLost(
                 "the connection to the server was lost; open the store again to see what it holds",
@@ -707,7 +737,10 @@ class EngineStore:
         if engine is None:
             return
         try:
-            close_engine(engine)
+            if self._guard is not None:
+                self._guard.close_engine(engine)
+            else:
+                close_engine(engine)
         finally:
             self._on_release()
 

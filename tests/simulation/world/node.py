@@ -107,6 +107,9 @@ class _SimHost:
     def peers(self) -> Iterable[SignedPeerEntry]:
         return self._discovery.catalog().signed_peers()
 
+    def restore_files(self) -> list[Path]:
+        return []
+
     def bootstrap_status(self) -> BootstrapStatus:
         return self._discovery.bootstrap_status()
 

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -48,7 +49,7 @@ def test_rocksdb_with_many_files_keeps_few_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require("rocksdb")
-    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 256))
+    monkeypatch.setattr(resource, "getrlimit", Mock(return_value=(256, 256)))
     before = len(os.listdir("/proc/self/fd"))
     with closing(RocksdbEngine(tmp_path, SMALL, "rocksdb")) as engine:
         for index in range(300):

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.errors import SnapshotUnavailable, StorageFull
+from mosaik.errors import InvalidSnapshot, SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.testing import free_ports
@@ -49,6 +49,18 @@ async def test_nodes_share_a_bucket(endpoint: str) -> None:
     await one.retain([])
     assert (await one.list(), await other.list()) == ([], [copy])
     assert await collect(other.read(copy)) == chunks
+
+
+@pytest.mark.slow
+async def test_archive_finds_replaced_and_expired_object(endpoint: str) -> None:
+    store = open_snapshot_store(s3_url(endpoint, "bucket/expiring"), data_dir=None)
+    archive = SnapshotArchive(store, group=GROUP, peer=PEER)
+    ref = await archive.write(LAST, METADATA, stream(b"state"))
+    assert await archive.find_fault(ref) is None
+    await store.put(ref.name, stream(b"short"))
+    assert isinstance(await archive.find_fault(ref), InvalidSnapshot)
+    await store.delete(ref.name)
+    assert isinstance(await archive.find_fault(ref), SnapshotUnavailable)
 
 
 async def failures(url: str) -> list[str]:

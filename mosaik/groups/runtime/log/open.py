@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
@@ -206,6 +207,15 @@ class OpenedLog:
         """Run a blocking function on the writer thread, after all earlier operations."""
         return await self._writer.call(work)
 
+    async def call_in_turn(self, work: Callable[[], T]) -> T:
+        """Like `call`, for work that all groups of the store may submit at once."""
+        async with _turn_on(self._writer):
+            return await self._writer.call(work)
+
+    def restore_manifest(self) -> list[Path]:
+        """See `StoreCheck.restore`. Use it only inside `call`."""
+        return self._store_check.restore() if self._store_check is not None else []
+
     async def checksum_at(self, index: int) -> int:
         """Return the chained checksum of the entry at ``index``, or 0 if the log does not have it."""
         found = await self._writer.call(partial(log_id_at, self.storage, index))
@@ -362,6 +372,7 @@ async def open_log(
         if remedy:
             _logger.warning("%s: the store is untrusted since a write failed. %s", config, remedy)
         recovered = replace(recover(log, node.peer), sync_failure=remedy)
+        writer.store.shared.guard_files()
         return OpenedLog(writer, log, identity, recovered, check)
 
     def work() -> OpenedLog:

@@ -244,6 +244,37 @@ class SnapshotManager:
             self.inventory.discard(snapshot)
             self._port.wake()
 
+    async def find_lost(self) -> list[str]:
+        """Call `report_invalid` for the snapshots that have vanished or changed, and return their names."""
+        inventory = self.inventory
+        lost: list[str] = []
+        if inventory is None or self.is_restoring:
+            return lost
+        for snapshot in inventory.valid[::-1]:
+            fault = await inventory.archive.find_fault(snapshot)
+            if fault is not None and snapshot in inventory.valid:  # Or a cleanup has deleted it.
+                self.report_invalid(snapshot, fault)
+                lost.append(snapshot.name)
+        return lost
+
+    @property
+    def is_missing(self) -> bool:
+        """True if the snapshot of a pruned log is lost, while the machine still has its state."""
+        inventory = self.inventory
+        if inventory is None or self._applier.is_suspended:
+            return False
+        return inventory.is_recorded_invalid and inventory.pruned_index > 0
+
+    def retry_now(self) -> None:
+        """End the pause after a failed job."""
+        self._clear_retry()
+        self._port.wake()
+
+    @property
+    def is_replacing(self) -> bool:
+        """True while a missing snapshot can be expected to be taken again soon."""
+        return self.is_missing and self._retry_timer is None
+
     def on_applied(self) -> None:
         """Call `poll` if the entries that were just applied can have made a job due."""
         applier, policy = self._applier, self.policy
@@ -403,6 +434,7 @@ class SnapshotManager:
         outcome: SnapshotRef | Exception
         try:
             await self._scan(inventory)
+            await self._verify_current(inventory)
             self._serving, self._requests = self._requests, []
             outcome = await self._write_and_record(inventory)
         except Exception as error:  # noqa: BLE001 - a failed snapshot must not end the group
@@ -426,6 +458,14 @@ class SnapshotManager:
             else:
                 request.set_result(outcome)
         self._serving = []
+
+    async def _verify_current(self, inventory: Inventory) -> None:
+        """Read the recorded snapshot if it is about to be reported in place of a new one."""
+        recorded = inventory.recorded
+        if recorded and recorded in inventory.valid and index_of(recorded) >= self._applier.applied:
+            fault = await inventory.archive.find_fault(recorded, thorough=True)
+            if fault is not None:
+                self.report_invalid(recorded, fault)
 
     async def _write_and_record(self, inventory: Inventory) -> SnapshotRef:
         applier, recorded = self._applier, inventory.recorded

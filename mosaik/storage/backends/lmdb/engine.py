@@ -408,6 +408,12 @@ class LmdbEngine:
             url=self._url,
         )
 
+    def files(self) -> dict[Path, bool]:
+        return {self._data: True, self._path / "lock.mdb": False}
+
+    def refresh(self) -> None:
+        self._clear_dead_readers()  # They could fill the table of an idle store.
+
     def describe(self) -> Description:
         flags = self._environment.flags()
         full = bool(flags["sync"]) and bool(flags["metasync"])

@@ -161,6 +161,7 @@ class RocksdbEngine:
         #: For each log that was pruned since the open, an index below which it has no segment.
         self._floors: dict[bytes, int] = {}
         self._has_reclaimed_all = False
+        self._newest_wal = 0
         self._is_first_commit = True
         self._write_options = rocksdict.WriteOptions()
         # A stalled write would block while holding the GIL. Have it fail instead, and retry it.
@@ -361,6 +362,23 @@ class RocksdbEngine:
 
     def discard_saved_copy(self) -> None:
         self._saved_copy.discard()
+
+    def files(self) -> dict[Path, bool]:
+        # A write-ahead log is deleted only after a newer one was created.
+        logs = [int(each.stem) for each in self._path.glob("*.log") if each.stem.isdecimal()]
+        self._newest_wal = max([self._newest_wal, *logs])
+        try:
+            current = (self._path / "CURRENT").read_bytes()
+        except (FileNotFoundError, NotADirectoryError):
+            current = b""
+        # RocksDB replaces CURRENT itself, so only the file that it names is listed.
+        named = re.fullmatch(rb"(MANIFEST-\d+)\n", current)
+        names = ["LOCK", f"{self._newest_wal:06}.log", named[1].decode() if named else "MANIFEST"]
+        names += [each["name"].lstrip("/") for each in self._db.live_files()]
+        return {self._path / name: True for name in names}
+
+    def refresh(self) -> None:
+        """Do nothing. Recent writes are read from the write buffer, which closing saves."""
 
     def describe(self) -> Description:
         settings = dict(self._settings)

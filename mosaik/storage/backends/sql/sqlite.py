@@ -341,6 +341,12 @@ class SqliteEngine:
         if change.meta is not None and not change.meta:
             cursor.execute("DELETE FROM mosaik_meta WHERE log = ?", (log,))
 
+    def files(self) -> dict[Path, bool]:
+        return {self._path: True, self._saved_copy.original: False}
+
+    def refresh(self) -> None:
+        self._cursor.execute("PRAGMA shrink_memory")
+
     def describe(self) -> Description:
         with self._translate_errors():
             mode, level = self._pragma("journal_mode"), _SYNCHRONOUS[self._pragma("synchronous")]

@@ -32,6 +32,7 @@ from mosaik.storage.backends.user.thread import StoreMethodError
 from mosaik.storage.engine import INTERRUPTS, Layout, Probe
 from mosaik.storage.plugin import Plugin
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
+from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
 from mosaik.storage.store.ownership import read_owner
@@ -264,6 +265,7 @@ def _open(
     ) -> EngineStore:
         if sidecars is not None:
             make_directory(sidecars.lock.parent)
+        path = path_of(store)
         return open_engine_store(
             connect,
             key=key,
@@ -271,7 +273,8 @@ def _open(
             peer=peer,
             sidecars=sidecars,
             remote_watermark=watermark_path,
-            is_engine_file=store_file_matcher(path_of(store)),
+            is_engine_file=store_file_matcher(path),
+            place=EnginePlace(path.resolve()) if path else None,
         )
 
     with _typed_errors(store, url), ExitStack() as undo:

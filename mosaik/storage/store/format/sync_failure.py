@@ -87,6 +87,16 @@ class SyncFailure:
         self.is_untrusted, _failed[self._key] = True, ""
         self._write_record()
 
+    def restore(self) -> bool:
+        """Create the directory again if it was deleted. If so, return True: the logs must be saved again."""
+        if not self.is_untrusted or self.directory is None:
+            return False
+        if all((self.directory / group.hex()).exists() for group in self._saved):
+            return False
+        make_directory(self.directory)
+        self._saved.clear()
+        return True
+
     def remove(self) -> None:
         """Trust the store again."""
         if self.directory is not None and self.directory.exists():

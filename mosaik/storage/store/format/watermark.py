@@ -24,6 +24,7 @@ import errno
 import os
 import struct
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 from zlib import crc32
@@ -106,7 +107,7 @@ class Watermark:
     """An open watermark file. Only one thread at a time may use it."""
 
     def __init__(self, path: Path, descriptor: int, pairs: list[_Pair], header: Header) -> None:
-        self._path = path
+        self.path = path
         self._descriptor = descriptor
         self._header_pair: Final = pairs[0]
         self._logs: dict[bytes, _Pair] = {}
@@ -185,7 +186,7 @@ class Watermark:
         """
         # Rewrite the file: after a failed sync, the kernel may consider pages clean that are not on
         # the disk.
-        os.pwrite(self._descriptor, _read_all(self._descriptor, self._path), 0)
+        os.pwrite(self._descriptor, _read_all(self._descriptor, self.path), 0)
         os.fdatasync(self._descriptor)
 
     @property
@@ -266,6 +267,13 @@ class Watermark:
         self._put(self._header_pair, _HEADER, _header_body(header))
         self._sync()
         self.header = header
+
+    def rewrite(self) -> None:
+        """Replace the file at `path` with one that has all marks. Only `close` may follow."""
+        with closing(self.create(self.path, self.header)) as new:
+            new._pending = self._marks | self._pending
+            new._committed = self._committed
+            new.flush()
 
     def close(self) -> None:
         """Close the file and discard the pending marks. Calling this again does nothing."""

@@ -1,0 +1,169 @@
+"""A running node notices that its files were deleted or replaced, and saves what it still holds."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from mosaik import GroupTerminated
+from mosaik.errors import SnapshotUnavailable, UnexpectedStore
+from mosaik.storage import open_storage
+from mosaik.storage.store.open import StoreLock
+from tests.groups.runtime.snapshots.harness import (
+    ONE,
+    VALUE,
+    AnyGroup,
+    FlakyStore,
+    corrupt,
+    fail,
+    files,
+    running,
+)
+from tests.storage.stores import encrypted_stores, require
+from tests.storage.support import PEER, entries, identity
+
+slow = pytest.mark.slow
+BACKENDS = ["sqlite", pytest.param("lmdb", marks=slow), pytest.param("rocksdb", marks=slow)]
+
+
+async def codes(group: AnyGroup) -> set[str]:
+    return {each.code for each in (await group.inspect()).problems}
+
+
+async def reported(group: AnyGroup, *any_of: str) -> None:
+    for _ in range(300):
+        if (await codes(group)).intersection(any_of):
+            return
+        await asyncio.sleep(0.1)
+    pytest.fail(f"{any_of} is not among {await codes(group)}")
+
+
+async def count_to_15(group: AnyGroup) -> None:
+    await group.execute_many([ONE] * 10)
+    await group.snapshot()
+    await group.execute_many([ONE] * 5)
+
+
+async def stored_value(directory: Path, backend: str = "sqlite") -> int:
+    async with running(directory, storage=backend) as group:
+        value: int = await group.query(VALUE)
+        return value
+
+
+def replace(path: Path) -> None:
+    other = path.with_name("other")
+    other.write_bytes(b"something else")
+    other.replace(path)
+
+
+@slow
+@pytest.mark.parametrize("spoil", [Path.unlink, replace])
+@pytest.mark.parametrize(
+    ("backend", "pattern"),
+    [
+        *[("sqlite", f"sqlite.db{end}") for end in ("", "-wal", ".lock", ".watermark")],
+        *[("sqlite", name) for name in ("key", "lock", "manifest/*", "snapshots/*")],
+        *[("lmdb", f"lmdb/{name}.mdb") for name in ("data", "lock")],
+        *[("rocksdb", f"rocksdb/{name}") for name in ("*.log", "*.sst", "CURRENT", "MANIFEST-*")],
+    ],
+)
+async def test_lost_file_is_reported_and_written_again(
+    tmp_path: Path, backend: str, pattern: str, spoil: Callable[[Path], None]
+) -> None:
+    require(backend)
+    data = tmp_path / "data"
+    async with running(data, storage=backend, keep=1) as group:
+        await count_to_15(group)
+        spoil(max(data.glob(pattern)))
+        await group.execute(ONE)
+        await reported(group, "files_lost")
+        await group.when().online()
+        await group.execute(ONE)
+        await asyncio.sleep(3)
+        assert await codes(group) == {"files_lost"}
+        assert list(data.glob(pattern))
+        shutil.copytree(data, tmp_path / "as-if-killed")
+    assert await stored_value(tmp_path / "as-if-killed", backend) == 17
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+@pytest.mark.parametrize("is_noticed", [False, pytest.param(True, marks=slow)])
+async def test_state_survives_deleted_data_directory(
+    tmp_path: Path, backend: str, is_noticed: bool
+) -> None:
+    require(backend)
+    with encrypted_stores(is_noticed):
+        async with running(tmp_path / "data", storage=backend, keep=1) as group:
+            await count_to_15(group)
+            shutil.rmtree(tmp_path / "data")
+            if is_noticed:
+                await reported(group, "store_unavailable", "files_lost")
+        assert await stored_value(tmp_path / "data", backend) == 15
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+async def test_moved_directory_ends_group_and_stays_complete(tmp_path: Path, backend: str) -> None:
+    require(backend)
+    async with running(tmp_path / "data", storage=backend, keep=1) as group:
+        await count_to_15(group)
+        (tmp_path / "data").rename(tmp_path / "moved")
+        await reported(group, "ended")
+        with pytest.raises(GroupTerminated, match="moved or unmounted"):
+            await group.execute(ONE)
+    assert not (tmp_path / "data").exists()
+    assert await stored_value(tmp_path / "moved", backend) == 15
+
+
+@slow
+@pytest.mark.parametrize(("backend", "name"), [("sqlite", "*-wal"), ("lmdb", "lmdb/data.mdb")])
+async def test_file_overwritten_in_place_is_reported(
+    tmp_path: Path, backend: str, name: str
+) -> None:
+    require(backend)
+    async with running(tmp_path, storage=backend) as group:
+        (path,) = tmp_path.glob(name)
+        old = path.read_bytes()
+        await count_to_15(group)
+        with path.open("r+b") as file:
+            file.write(old.ljust(path.stat().st_size, b"\0"))
+        await reported(group, "files_lost", "ended")
+
+
+def test_rescue_leaves_store_alone_that_another_has_locked(tmp_path: Path) -> None:
+    with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
+        store.log(identity()).append(entries(1))
+        store.shared.guard_files()
+        for path in list(tmp_path.iterdir()):
+            replace(path)
+        other = StoreLock(tmp_path / "sqlite.db.lock")
+        with pytest.raises(UnexpectedStore, match="has locked"):
+            store.shared.check()
+        other.release()
+    for name in ("sqlite.db", "sqlite.db-wal", "sqlite.db.watermark"):
+        assert (tmp_path / name).read_bytes() == b"something else"
+
+
+async def test_requested_snapshot_replaces_corrupt_one_of_same_index(tmp_path: Path) -> None:
+    async with running(tmp_path, keep=1) as group:
+        await count_to_15(group)
+        await group.snapshot()
+        corrupt(*files(tmp_path))
+        await group.snapshot()
+    assert await stored_value(tmp_path) == 15
+
+
+@slow
+async def test_snapshot_that_cannot_be_taken_again_is_critical(tmp_path: Path) -> None:
+    store = FlakyStore(tmp_path / "snapshots")
+    async with running(tmp_path, store=store, keep=1) as group:
+        await count_to_15(group)
+        store.before_put = fail(SnapshotUnavailable("read-only"))
+        files(tmp_path)[0].write_bytes(b"")
+        await reported(group, "snapshot_failed")
+        assert "snapshot_missing" in await codes(group)
+        store.before_put = lambda: None
+    assert await stored_value(tmp_path) == 15
