@@ -59,6 +59,8 @@ class Failures:
         self._replica: Replica | None = None
         #: The highest index that an earlier process of this replica can have applied.
         self._inherited = 0
+        #: The index before the last exception. The applier may have gone back to the start of its chunk.
+        self._reached = 0
         #: The newest request for a clearance, the bond with its leader, and the reply.
         self._request: ClearanceRequest | None = None
         self._bond: Bond | None = None
@@ -95,6 +97,7 @@ class Failures:
             return False
         self.pending = Failure(error, self._loop.time() + self._port.settings.election_timeout)
         self._limit = min(self._limit, error.index - 1)
+        self._reached = max(self._reached, error.index - 1)
         extra = self._port.activity.log_fields("command_raised", index=error.index)
         message = "%s: the command at index %d raised an exception"
         log.error(message, self._port.name, error.index, exc_info=error.__cause__, extra=extra)
@@ -112,6 +115,7 @@ class Failures:
         self.release()
         self.pending = None
         self._limit = 0
+        self._reached = 0
         self._inquiries.clear()
         self.lookahead.restart(0)
 
@@ -131,7 +135,7 @@ class Failures:
             return
         self._applier.hold()
         self._limit = self._applier.applied
-        ceiling = max(self._inherited, self._applier.applied)
+        ceiling = max(self._inherited, self._reached, self._applier.applied)
         self._send(self._bond, Release(self._clearance.request, ceiling))
         self._drop_clearance()
 
