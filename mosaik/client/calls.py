@@ -74,9 +74,14 @@ class Batch(msgspec.Struct, eq=False):
 
 
 class ClientSession:
-    """The sequence numbers of one session (thesis §6.3). The replicas keep its `SessionTable`."""
+    """The sequence numbers of one session (thesis §6.3). The replicas keep its `SessionTable`.
 
-    def __init__(self, epoch: int) -> None:
+    Attributes:
+        confirmed_at: The latest loop time at which the group is known to have accepted it or its epoch.
+    """
+
+    def __init__(self, epoch: int, confirmed_at: float = -inf) -> None:
+        self.confirmed_at = confirmed_at
         self._id = SessionId.generate(epoch, is_member=False)
         self._first_unanswered = self._next_sequence = 1
         #: The sequence number after the batch that was sent last.
@@ -87,6 +92,10 @@ class ClientSession:
     def close(self) -> bytes:
         """Return the payload of the entry that lets the replicas discard all results."""
         return wrap(SessionHeader(SessionOp.CLOSE, *self._id, self._next_sequence))
+
+    def probe(self) -> bytes:
+        """Return the payload of an entry that only uses the session. It discards no awaited result."""
+        return wrap(SessionHeader(SessionOp.CLOSE, *self._id, self._first_unanswered))
 
     def acknowledge(self, unfinished: Container[int]) -> None:
         """Let the replicas discard the results below the first batch whose id is in ``unfinished``."""

@@ -16,6 +16,8 @@ a command that is sent or in doubt fails with `OutcomeUnknown`, and any other wi
 group has discarded the session, a command that is not in doubt moves to a new session.
 
 The first command begins the session, so a client that only reads writes nothing to the log.
+A command that is in doubt cannot move, so none is sent in a session that may have expired already: after
+a long pause, or with the epoch of a member that was not up to date. A *probe* goes first, and finds out.
 
 **Order.** The replicas refuse a command while an earlier one is missing. So after a command has returned
 to the queue, no command is sent until all the others have been answered, and are back in their places.
@@ -38,6 +40,7 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from itertools import accumulate, count, repeat
+from math import inf
 from threading import get_ident
 from typing import Any, Final
 
@@ -89,6 +92,8 @@ _RETRY_DELAY: Final = 0.02
 #: Seconds that closing waits for unfinished commands, and then for the session to close.
 _CLOSE_TIMEOUT: Final = 2.0
 _CLOSE_SESSION_TIMEOUT: Final = 0.5
+#: Seconds without a result after which a session is probed before its next command.
+_PROBE_AFTER: Final = 300.0
 # Python 3.11 is slow to look up the member of an enum.
 _COMMAND: Final = Kind.COMMAND
 _EVENTS: Final = Kind.EVENTS
@@ -135,7 +140,10 @@ class Dispatcher:
         #: The cancellations that are yet to be sent.
         self._cancels: list[Request] = []
         self._session: ClientSession | None = None
+        #: The loop time at which the session epoch of the member's welcome was current.
+        self._epoch_at = -inf
         #: True if a command has returned to the queue, and later ones may still be with the member.
+        #: Commands wait for a probe in the same way.
         self._is_rewinding = False
         self._seen = 0
         #: Why the last attempt failed, and the loop time at which a member last did not serve a call.
@@ -343,6 +351,10 @@ class Dispatcher:
         while queue and self._sent_calls < max_calls and self._sent_bytes < max_bytes:
             if (batch := self._batches.get(queue.popleft())) is None:
                 continue
+            session = self._session if queue is self._commands else None
+            if session is not None and _needs_probe(session, batch):
+                queue.appendleft(batch.id)
+                return [*requests, self._probe(session)]
             if queue is self._commands and self._waits_at_gap(batch):
                 queue.appendleft(batch.id)
                 break
@@ -352,20 +364,32 @@ class Dispatcher:
                 if fitting < len(batch.payloads):
                     queue.appendleft(self._split(batch, fitting).id)
             if (request := self._request(batch, connection)) is not None:
-                requests.append(request)
-                self._sent[batch.id], batch.sent = batch, request.payloads
-                self._sent_calls += len(request.payloads)
-                self._sent_bytes += sum(map(len, request.payloads))
+                requests.append(self._count_sent(batch, request))
         return requests
+
+    def _count_sent(self, batch: Batch, request: Request) -> Request:
+        self._sent[batch.id], batch.sent = batch, request.payloads
+        self._sent_calls += len(request.payloads)
+        self._sent_bytes += sum(map(len, request.payloads))
+        return request
 
     def _prepare_session(self, connection: Connection) -> bool:
         """Bring the session up to date and return True, unless commands must wait."""
         if connection.status.problem or (self._is_rewinding and self._has_sent_command()):
             return False
         self._is_rewinding = False
-        self._session = self._session or ClientSession(connection.welcome.session_epoch)
+        if self._session is None:
+            self._session = ClientSession(connection.welcome.session_epoch, self._epoch_at)
         self._session.acknowledge(self._batches)
         return True
+
+    def _probe(self, session: ClientSession) -> Request:
+        """Count a probe as sent. No caller waits for it, and if it fails, the next flush sends another."""
+        payloads = [session.probe()]
+        batch = Batch(next(self._ids), _COMMAND, [_CLOSE_SESSION], payloads, [], 1, 0, 0)
+        batch.session = session
+        self._is_rewinding = True
+        return self._count_sent(batch, Request(batch.id, _COMMAND, payloads))
 
     def _waits_at_gap(self, batch: Batch) -> bool:
         assert self._session is not None
@@ -472,6 +496,8 @@ class Dispatcher:
 
     def _resolve(self, batch: Batch, results: Sequence[Any], index: int) -> None:
         """Finish a batch with a result or a rejection for each call. ``index`` is that of the first."""
+        if batch.session is not None:
+            batch.session.confirmed_at = self._loop.time()
         if not self._finish(batch):
             return
         self._reason = ""
@@ -508,13 +534,15 @@ class Dispatcher:
                 self._reason = reply.data.decode(errors="replace")
                 self._unserved_at = self._loop.time()
                 self._pause()
+            if outcome is Outcome.NO_SESSION and batch.session is self._session:
+                self._session = ClientSession(int.from_bytes(reply.data[:8]), self._loop.time())
             if batch.id in self._batches:
-                if outcome is Outcome.NO_SESSION and batch.session is self._session:
-                    self._session = ClientSession(int.from_bytes(reply.data[:8]))
                 self._retry(batch, is_unknown=outcome is Outcome.UNKNOWN)
 
     def _on_error(self, batch: Batch, reply: Reply, error: MosaikError) -> None:
         self._reason = ""
+        if batch.session is not None and batch.values[0] is _CLOSE_SESSION:
+            batch.session.confirmed_at = self._loop.time()  # Let the commands get their own errors.
         if isinstance(error, Offline):
             error.commands = batch.values
         elif batch.kind is _COMMAND and reply.index:
@@ -546,6 +574,8 @@ class Dispatcher:
     def attach(self, connection: Connection) -> None:
         """Start sending to a member."""
         self.connection, self.dial_error, self._reason = connection, None, ""
+        is_current = connection.welcome.session_epoch and not connection.welcome.status.problem
+        self._epoch_at = self._loop.time() if is_current else -inf
         self._flush_soon()
         self._notify()
 
@@ -630,6 +660,11 @@ class Dispatcher:
             self._deadlines.stop()
 
 
+def _needs_probe(session: ClientSession, batch: Batch) -> bool:
+    is_stale = batch.started - session.confirmed_at > _PROBE_AFTER
+    return is_stale and batch.values[0] is not _CLOSE_SESSION
+
+
 def _count_starting(payloads: list[bytes], room: int) -> int:
     """Return how many payloads start within ``room`` bytes, even with the largest headers."""
     if sum(map(len, payloads)) + SESSION_OVERHEAD * len(payloads) <= room:
@@ -658,5 +693,5 @@ def _after_applying(error: MosaikError, index: int) -> MosaikError:
     return ResultUnavailable(message, index=index)
 
 
-#: The value of the call that closes the session.
+#: The value of the call that closes or probes the session.
 _CLOSE_SESSION: Final = object()

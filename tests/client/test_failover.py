@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from mosaik import Consistency, Offline, OutcomeUnknown, QueryOffline
+from mosaik.client import dispatcher
 from mosaik.coordination import KV
 from mosaik.groups.runtime.machine import session_table
 from mosaik.machines import Counter, KeyValue, Map
@@ -106,6 +107,37 @@ def test_evicted_idle_session_is_replaced_in_order(monkeypatch: pytest.MonkeyPat
         process.run(add)
         clients.new().run(add)
         assert process.run(lambda client: add_many(client, 5)) == [3, 4, 5, 6, 7]
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_command_after_a_long_pause_survives_expired_session_and_failover(
+    monkeypatch: pytest.MonkeyPatch, has_written: bool
+) -> None:
+    monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
+    monkeypatch.setattr(dispatcher, "_PROBE_AFTER", 1)
+    with with_clients() as (cluster, clients):
+        process = clients.new(timeout=60)
+        settle_on_leader(cluster, process)
+        if has_written:
+            process.run(add)
+        clients.new().run(add)
+        value = clients.new().run(add)
+        cluster.run_for(2)
+        leader = cluster.leader
+        cluster.world.network.partition([leader.peer_id], [process.client.peer], one_way=True)
+        task = process.start(lambda client: add_many(client, 2))
+        cluster.run_for(0.1)
+        leader.crash()
+        assert cluster.finish(task) == [value + 1, value + 2]
+
+
+def test_probe_of_a_live_session_keeps_awaited_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    with with_clients() as (cluster, clients):
+        process = clients.new()
+        first = lose_reply(cluster, process)
+        monkeypatch.setattr(dispatcher, "_PROBE_AFTER", 0)
+        second = process.start(add)
+        assert [cluster.finish(first), cluster.finish(second)] == [2, 3]
 
 
 def test_reader_writes_nothing_and_closed_writer_leaves_no_results() -> None:

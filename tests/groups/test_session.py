@@ -129,14 +129,27 @@ def test_command_of_an_expired_session_does_not_follow_a_later_feed(
 ) -> None:
     monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
     with simulated(Counter) as cluster:
-        node, other = cluster.followers
-        for each in (node, other):
-            cluster.finish(add(cluster, each, 0))
+        node = cluster.followers[0]
+        cluster.finish(add(cluster, node, 0))
+        add(cluster, cluster.leader, 0)  # This ends the node's session before the node knows it.
         overtaken = add(cluster, node, 1)
         start(cluster, node, lambda group: group.feed(ADD(10)))
         with pytest.raises(Offline):
             cluster.finish(overtaken)
         assert cluster.finish(add(cluster, node, 100)).result == 110
+
+
+def test_command_after_its_session_has_expired_survives_a_failover(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
+    with simulated(Counter) as cluster:
+        node, other = cluster.followers
+        for each in (node, other):
+            cluster.finish(add(cluster, each, 0))
+        cluster.run_for(1)
+        cluster.isolate(cluster.leader)
+        assert cluster.finish(add(cluster, node, 1, timeout=60)).result == 1
 
 
 def test_group_has_no_session_or_deadline_unless_it_executes() -> None:

@@ -55,7 +55,7 @@ from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.position import MAX_COUNT
-from mosaik.primitives.session_header import SessionHeader, SessionOp
+from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp
 
 #: The most sessions that the table holds.
 MAX_SESSIONS: Final = 10_000
@@ -199,6 +199,10 @@ class SessionTable:
         while self._sessions:
             self._end_oldest()
         self.epoch = self._horizon = max(self.epoch + 1, time_ms << 20)
+
+    def has_ended(self, session: SessionId) -> bool:
+        """Return True if no further command of this session can be applied."""
+        return session.epoch < self._horizon and session.number not in self._sessions
 
     def admit(self, header: SessionHeader, index: int, time_ms: int) -> object:
         """Return the outcome of a session's entry, or None if its command must be applied.

@@ -83,6 +83,8 @@ class OwnSession:
 
     def submit(self, request: Request, key: bytes, timeout: float) -> None:
         """Start an execution. ``key`` is the `SessionHeader.key` of its only command, or empty."""
+        if not self.executions and self._id is not None and self._table.has_ended(self._id):
+            self._forget_id()  # Once the command is in doubt, it could not move to a new session.
         execution = _Execution(request, key, timeout, self._clock())
         self.executions.append(execution)
         self.due = min(self.due, execution.started + timeout)
@@ -195,15 +197,19 @@ class OwnSession:
     def _on_skipped(self, skipped: _Execution, *, has_ended: bool) -> None:
         reason = "this node's session has expired" if has_ended else "an earlier command failed"
         self._on_failure(skipped, reason, is_unknown=False)
-        if has_ended and self._id is not None:
-            del self._table.observers[self._id.number, self._caller]
-            self._id = None
+        if has_ended:
+            self._forget_id()
         for execution in list(self.executions):
             if has_ended:  # The table also refuses the attempts that are behind this one.
                 self._withdraw(execution, may_apply=False)
                 execution.sequence = 0
             if execution.is_followed or (has_ended and execution.is_in_doubt):
                 self._give_up(execution, reason)
+
+    def _forget_id(self) -> None:
+        if self._id is not None:
+            del self._table.observers[self._id.number, self._caller]
+            self._id = None
 
     def _on_failure(self, execution: _Execution, reason: str, is_unknown: bool) -> None:
         self._withdraw(execution, may_apply=is_unknown)
