@@ -143,11 +143,13 @@ class StorageError(MosaikError):
 
     Attributes:
         url: The store's URL with any password hidden, or empty if it is unknown.
+        is_transient: The cause is known to pass by itself, so even a starting group waits for that.
     """
 
-    def __init__(self, message: str, *, url: str = "") -> None:
+    def __init__(self, message: str, *, url: str = "", is_transient: bool = False) -> None:
         super().__init__(f"{message} [{url}]" if url else message)
         self.url = url
+        self.is_transient = is_transient
 
 
 class StorageUnavailable(StorageError):
@@ -218,7 +220,7 @@ class StoragePoisoned(StorageError):
 
 
 class StorageLost(StoragePoisoned):
-    """The connection to a database server was lost, so the outcome of the current write is unknown.
+    """The connection to a database server was lost, or the server failed a write. Its outcome is unknown.
 
     The store itself is not known to be faulty. A running node also reopens a store with this error
     after one of its files was deleted or replaced.

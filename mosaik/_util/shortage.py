@@ -11,12 +11,17 @@ _TEXTS: Final = (*map(os.strerror, (EMFILE, ENFILE, ENOMEM)), "can't start new t
 _SPARE_DESCRIPTORS: Final = 32
 
 
-def is_shortage(error: BaseException) -> bool:
-    """Return True if an error or one of its causes says that a resource of the process ran out."""
+def with_causes(error: BaseException) -> list[BaseException]:
+    """Return an error, its cause, the cause of that, and so on."""
     chain = [error]
     while (cause := chain[-1].__cause__) is not None and cause not in chain:
         chain.append(cause)
-    return any(text in str(each) for each in chain for text in _TEXTS)
+    return chain
+
+
+def is_shortage(error: BaseException) -> bool:
+    """Return True if an error or one of its causes says that a resource of the process ran out."""
+    return any(text in str(each) for each in with_causes(error) for text in _TEXTS)
 
 
 def may_be_shortage(error: BaseException) -> bool:

@@ -18,9 +18,9 @@ opened without that entry and all later ones. The replica then neither leads nor
 quorum until a leader has resent them or sent a snapshot. If there is no other voter, the group ends.
 
 The group also ends after `MAX_FAILURES` consecutive failures, at once on an error that reopening
-cannot fix, and if the store cannot be opened at the start. Once the group has served, transient
-errors, such as a restarting database server or a full disk, do not count and are retried without
-limit. So is any failure while the process lacks file descriptors, even at the start.
+cannot fix, and if the store cannot be opened at the start. Transient errors, such as a restarting
+database server, a full disk or a lack of file descriptors, do not count and are retried without
+limit, even at the start.
 """
 
 from __future__ import annotations
@@ -49,9 +49,7 @@ from mosaik.errors import (
     MosaikError,
     QueryOffline,
     StorageError,
-    StorageFull,
     StorageLocked,
-    StorageLost,
     StorageMismatch,
     StoragePoisoned,
     StorageUnavailable,
@@ -88,6 +86,7 @@ from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.transient import is_transient
 
 log = logging.getLogger("mosaik.groups")
 
@@ -105,9 +104,9 @@ _OWNERSHIP_CHECK_INTERVAL: Final = 1.0
 _PROMOTION_HEARTBEATS: Final = 12
 #: Errors that reopening the store would only repeat.
 _PERMANENT_ERRORS: Final = (StorageMismatch, InvalidBatch)
-#: Errors that do not question the stored data: the server is unreachable, the connection was lost,
-#: another process still holds the files, or the disk is full.
-_TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLost, StorageLocked, StorageFull)
+#: Errors that do not question the stored data. At the start they suggest a wrong configuration, but
+#: they are transient once the group has served.
+_TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLocked)
 
 
 class RunningGroup:
@@ -270,7 +269,8 @@ class RunningGroup:
                     raise self.cause from self.cause.__cause__
                 corruption = error if isinstance(error, CorruptEntry) else None
                 permanent = isinstance(error, _PERMANENT_ERRORS) or error is self._corruption
-                if self._delete_log or permanent or not (self._served or corruption):
+                transient = is_transient(error)
+                if self._delete_log or permanent or not (self._served or corruption or transient):
                     raise
                 if corruption is not None and await self._try_repair(corruption.index):
                     self._corruption = None
@@ -280,7 +280,7 @@ class RunningGroup:
                     failures = 0
                     backoff.reset()
                 count = "transient"
-                if not isinstance(error, _TRANSIENT_ERRORS):
+                if not (transient or isinstance(error, _TRANSIENT_ERRORS)):
                     failures += 1
                     count = f"{failures} of {MAX_FAILURES}"
                 if failures >= MAX_FAILURES:

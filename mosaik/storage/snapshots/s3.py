@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 #: The bytes per part of an upload. S3 allows 10,000 parts, so an object can have up to 78 GiB.
 _PART_SIZE: Final = 8 << 20
 _PARALLEL_PARTS: Final = 2
+#: An upload gets one more ``timeout`` for each this many bytes in flight: 9 kB/s by default.
+_BYTES_PER_TIMEOUT: Final = 256 << 10
 #: Seconds that an interrupted upload gets to delete its parts from the server.
 _ABORT_TIMEOUT: Final = 2.0
 #: The limit for a whole request. A rate-limited reader keeps one open for long.
@@ -64,14 +66,16 @@ class S3SnapshotStore:
         return True
 
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
-        client, action = await self._connect(name), f"write snapshot {name}"
+        require_valid_name(name, self.url)
+        action = f"write snapshot {name}"
         async with aclosing(_parts(blocks)) as parts:
             part = await anext(parts)
             if len(part) < _PART_SIZE:
+                client = await self._connect_for_upload(len(part))
                 with self._translate_errors(action):
                     await client.put_async(name, part, use_multipart=False)
                 return
-            upload = _Upload(client, name)
+            upload = _Upload(await self._connect_for_upload(_PARALLEL_PARTS * _PART_SIZE), name)
             try:
                 while await upload.send(part) and part:
                     part = await anext(parts, b"")  # Its errors are the caller's.
@@ -123,7 +127,17 @@ class S3SnapshotStore:
                 self._client = await run_in_thread(self._create_client)  # It reads CA certificates.
         return self._client
 
-    def _create_client(self) -> S3Store:
+    async def _connect_for_upload(self, size: int) -> S3Store:
+        """Return a client that leaves time to send ``size`` bytes.
+
+        obstore's ``read_timeout`` runs while a request is being sent, and it reports no progress.
+        """
+        if size < _BYTES_PER_TIMEOUT:
+            return await self._connect()
+        with self._translate_errors("set up the S3 client"):
+            return await run_in_thread(lambda: self._create_client(size))
+
+    def _create_client(self, upload_size: int = 0) -> S3Store:
         from obstore.store import S3Store
 
         url, options = self._location, self._options
@@ -142,7 +156,7 @@ class S3SnapshotStore:
             client_options={
                 "allow_http": options.endpoint.startswith("http:"),
                 "connect_timeout": timeout,
-                "read_timeout": timeout,
+                "read_timeout": timeout * (1 + upload_size / _BYTES_PER_TIMEOUT),
                 "timeout": _REQUEST_TIMEOUT,
             },
             retry_config={"max_retries": 3, "retry_timeout": timeout},

@@ -701,7 +701,8 @@ class EngineStore:
             return self._guard.error()
         if isinstance(self._poison, StorageLost):
             return StorageLost(
-                "the connection to the server was lost; open the store again to see what it holds",
+                "the connection to the server was lost, or the server failed a write; open the store "
+                "again to see what it holds",
                 url=self.url,
             )
         return StoragePoisoned(

@@ -1,4 +1,4 @@
-"""A group outlasts a lack of file descriptors and an outage of its snapshot store."""
+"""A group outlasts a lack of file descriptors and an outage of its stores."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ import asyncio
 import errno
 import os
 import resource
+import sqlite3
 from collections.abc import AsyncGenerator, Generator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -153,13 +154,27 @@ async def test_start_waits_for_descriptors_to_open_store(tmp_path: Path, spare: 
         assert await group.query(VALUE) == 15
 
 
-async def test_writes_that_keep_failing_for_lack_of_descriptors_do_not_end_group(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_start_waits_for_another_program_to_release_the_database(tmp_path: Path) -> None:
+    await fill(tmp_path, 1)
+    with closing(sqlite3.connect(tmp_path / "sqlite.db")) as other:
+        other.execute("BEGIN EXCLUSIVE")
+        async with running(tmp_path, online=False) as group:
+            await until_retried(group, "store_failures")
+            other.close()
+            await group.when().online()
+            assert await group.query(VALUE) == 15
+
+
+@pytest.mark.parametrize(
+    "error", [NO_DESCRIPTORS, ConnectionResetError(), Exception(os.strerror(errno.EDQUOT))]
+)
+async def test_writes_that_keep_failing_for_a_passing_reason_do_not_end_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """The store can be reopened each time, and the next write poisons it again."""
     async with running(tmp_path) as group:
         with monkeypatch.context() as patch:
-            patch.setattr(SqliteEngine, "commit", Mock(side_effect=NO_DESCRIPTORS))
+            patch.setattr(SqliteEngine, "commit", Mock(side_effect=error))
             pending = asyncio.gather(group.execute(ONE), return_exceptions=True)
             await until_retried(group, "store_failures")
         await group.when().online()

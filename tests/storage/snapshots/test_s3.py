@@ -7,6 +7,7 @@ import random
 import socket
 import traceback
 from collections.abc import AsyncGenerator, Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -132,5 +133,33 @@ async def test_failure_after_several_parts_publishes_nothing(endpoint: str) -> N
 async def test_silent_server_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = s3_url(f"http://127.0.0.1:{server.getsockname()[1]}", "bucket")
-        for text in await failures(f"{url}&timeout=200ms"):
+        for text in await failures(f"{url}&timeout=50ms"):
             assert "TimedOut" in text
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_multipart_upload_over_a_slow_link_outlasts_the_timeout(endpoint: str) -> None:
+    async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            while data := await reader.read(1 << 16):
+                writer.write(data)
+                await asyncio.sleep(len(data) / 4e6)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        replies, requests = await asyncio.open_connection("127.0.0.1", endpoint.rpartition(":")[2])
+        pumps.append(asyncio.gather(pump(reader, requests), pump(replies, writer)))
+
+    pumps: list[asyncio.Future[tuple[None, None]]] = []
+    with closing(await asyncio.start_server(relay, "127.0.0.1", 0)) as server:
+        url = s3_url(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", "bucket/slow")
+        store = open_snapshot_store(f"{url}&timeout=1s", data_dir=None)
+        try:
+            await store.put("a", stream(bytes(9 << 20)))
+        finally:
+            for each in pumps:
+                each.cancel()
+            await asyncio.gather(*pumps, return_exceptions=True)
+    assert await open_snapshot_store(s3_url(endpoint, "bucket/slow"), data_dir=None).names("") == [
+        "a"
+    ]

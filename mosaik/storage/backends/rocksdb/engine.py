@@ -136,7 +136,9 @@ def classify(error: Exception, url: str) -> StorageError | None:
     if message.startswith("IO error: No space left on device"):
         return StorageFull(f"RocksDB: {message}", url=url)
     if message.startswith(("IO error: lock ", "IO error: While lock file")):
-        return StorageLocked(f"another program has the database open: {message}", url=url)
+        return StorageLocked(
+            f"another program has the database open: {message}", url=url, is_transient=True
+        )
     if message.startswith(("IO error: ", "Invalid argument: ", "Not implemented: ")):
         return StorageUnavailable(f"RocksDB: {message}", url=url)
     return None

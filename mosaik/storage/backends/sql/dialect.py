@@ -26,6 +26,18 @@ class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     lock_timeout: Seconds = Seconds(3)
     timeout: Seconds = Seconds(30)
 
+    @property
+    def session_timeout(self) -> int:
+        """Seconds of silence after which the server ends the session. It spans several pings."""
+        return max(5, round(self.timeout))
+
+
+class LockHolder(msgspec.Struct, frozen=True):
+    """The session that holds a lock, as far as the server reveals it."""
+
+    name: str = "another session"
+    idle_seconds: float = 0.0
+
 
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a server says that a commit survives a kill of its processes, and a power failure."""
@@ -66,8 +78,8 @@ class Dialect(Protocol):
         """Release the named lock."""
         ...
 
-    def describe_lock_holder(self, connection: Connection, name: str) -> str:
-        """Describe the session that holds the named lock, or return an empty string if it is unknown."""
+    def lock_holder(self, connection: Connection, name: str) -> LockHolder:
+        """Return the session that holds the named lock."""
         ...
 
     def upsert(self, table: Table) -> Executable:
@@ -76,6 +88,10 @@ class Dialect(Protocol):
 
     def settings(self, connection: Connection, url: str) -> ServerSettings:
         """Read the server's durability settings, and refuse any that cannot work. The tables exist by now."""
+        ...
+
+    def is_transient(self, error: BaseException) -> bool:
+        """Return whether a driver error means that the server is unreachable, read-only or busy."""
         ...
 
     def is_full(self, error: BaseException) -> bool:

@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import StorageUnavailable
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
-from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings, create_engine
+from mosaik.storage.backends.sql.dialect import (
+    LockHolder,
+    ServerOptions,
+    ServerSettings,
+    create_engine,
+)
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.storage.url import StorageURL
@@ -38,9 +43,14 @@ _NO_SPACE: Final = re.compile(r"\berror 28\b")
 #: Values of innodb_flush_method that skip syncs. The first two are for tests. The last one does not
 #: sync the data files, so the file system may lose data that is no longer in the redo log.
 _UNSYNCED: Final = {"nosync", "littlesync", "o_direct_no_fsync"}
-#: The largest wait_timeout, one year in seconds. By default the server ends a session that was idle
-#: for eight hours, which would release the store's lock.
-_MAX_WAIT_TIMEOUT: Final = 31_536_000
+#: https://mariadb.com/kb/en/mariadb-error-code-reference/
+_TRANSIENT: Final = {
+    *(1158, 1159, 1160, 1161, 2003, 2006, 2013),  # no connection
+    *(1047, 1053, 1317, 1927),  # not ready, shutting down, or interrupted
+    *(1290, 1792, 1836),  # read-only
+    *(1037, 1040, 1041, 1135, 1203, 1226),  # out of memory or connections
+    *(1205, 1213, 1969),  # a timeout or a deadlock
+}
 
 
 class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
@@ -71,7 +81,7 @@ class MariaDBDialect:
             "max_allowed_packet": _MIN_PACKET,
             "charset": "utf8mb4",
             "init_command": "SET SESSION sql_mode = 'STRICT_ALL_TABLES', "
-            f"default_storage_engine = InnoDB, wait_timeout = {_MAX_WAIT_TIMEOUT}, "
+            f"default_storage_engine = InnoDB, wait_timeout = {options.session_timeout}, "
             f"innodb_lock_wait_timeout = {max(1, round(options.timeout))}",
         }
         if options.socket:
@@ -101,16 +111,17 @@ class MariaDBDialect:
 
         return connection.execute(select(func.get_lock(_lock_name(name), 0))).scalar() == 1
 
-    def describe_lock_holder(self, connection: Connection, name: str) -> str:
+    def lock_holder(self, connection: Connection, name: str) -> LockHolder:
         from sqlalchemy import func, select, text
 
         session = connection.execute(select(func.is_used_lock(_lock_name(name)))).scalar()
         if session is None:
-            return ""
-        host = connection.execute(
-            text("SELECT host FROM information_schema.processlist WHERE id = :id"), {"id": session}
-        ).scalar()
-        return f"session {session}" + (f" (from {host})" if host else "")
+            return LockHolder()
+        query = text("SELECT host, time_ms FROM information_schema.processlist WHERE id = :id")
+        row = connection.execute(query, {"id": session}).first()
+        if row is None:
+            return LockHolder(f"session {session}")
+        return LockHolder(f"session {session} (from {row[0]})", float(row[1]) / 1000)
 
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
@@ -148,6 +159,10 @@ class MariaDBDialect:
             kill_safe=values["innodb_flush_log_at_trx_commit"] != "0",
             power_safe=_is_power_safe(values),
         )
+
+    def is_transient(self, error: BaseException) -> bool:
+        code = error.args[0] if error.args else 0
+        return (code in _TRANSIENT and "CERTIFICATE" not in str(error)) or self.is_full(error)
 
     def is_full(self, error: BaseException) -> bool:
         code, message, *_ = (*error.args, 0, "")

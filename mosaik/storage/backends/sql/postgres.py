@@ -7,6 +7,7 @@ after connecting and then read back. A pooler that shares sessions among clients
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import closing, suppress
@@ -14,7 +15,12 @@ from hashlib import blake2s
 from typing import TYPE_CHECKING, Any, Final
 
 from mosaik.errors import StorageUnavailable
-from mosaik.storage.backends.sql.dialect import ServerOptions, ServerSettings, create_engine
+from mosaik.storage.backends.sql.dialect import (
+    LockHolder,
+    ServerOptions,
+    ServerSettings,
+    create_engine,
+)
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.url import StorageURL
 
@@ -33,6 +39,13 @@ _FLUSHED: Final = {"on", "local", "remote_write", "remote_apply"}
 #: The SQLSTATE disk_full. Other errors of its class, such as out_of_memory, do not mean a full
 #: disk.
 _DISK_FULL: Final = "53100"
+#: SQLSTATE prefixes: connection, read-only, rollback, resources, lock timeout, and shutdown or timeout.
+_TRANSIENT: Final = ("08", "25006", "40", "53", "55P03", "57")
+#: libpq gives a failed connection attempt no SQLSTATE. These texts mean a wrong configuration.
+_MISCONFIGURED: Final = re.compile(
+    r"password|authentication|pg_hba|does not exist|no such (database|user)|permission denied"
+    r"|not permitted|certificate|not support SSL|invalid"
+)
 #: Seconds that a second connection waits for a free session of the pool.
 _PROBE_TIMEOUT: Final = 1.0
 _PROBE_ROUNDS: Final = 8
@@ -64,10 +77,12 @@ class PostgresDialect:
     def __init__(self) -> None:
         #: The server process of the session, if it is reached through a pooler.
         self._pooled_backend: int | None = None
+        self._session_timeout = 0
 
     def connect(self, url: StorageURL, options: PostgresOptions, store: str) -> Engine:
         from sqlalchemy import event
 
+        self._session_timeout = options.session_timeout
         milliseconds = round(options.timeout * 1000)
         settings = {
             "synchronous_commit": "on",
@@ -121,12 +136,13 @@ class PostgresDialect:
     def prepare_session(self, connection: Connection, url: str) -> str:
         from sqlalchemy import func, select, text
 
-        # An idle session must keep its lock. The setting exists only since PostgreSQL 14.
+        # The setting exists only since PostgreSQL 14.
         connection.execute(
             text(
-                "SELECT set_config(name, '0', false) FROM pg_settings "
+                "SELECT set_config(name, :timeout, false) FROM pg_settings "
                 "WHERE name = 'idle_session_timeout'"
-            )
+            ),
+            {"timeout": f"{self._session_timeout}s"},
         )
         where = select(func.current_database(), func.current_schema())
         database, schema = connection.execute(where).one()
@@ -150,13 +166,14 @@ class PostgresDialect:
 
         return bool(connection.execute(select(func.pg_try_advisory_lock(_lock_id(name)))).scalar())
 
-    def describe_lock_holder(self, connection: Connection, name: str) -> str:
+    def lock_holder(self, connection: Connection, name: str) -> LockHolder:
         from sqlalchemy import text
 
         number = _lock_id(name) & (1 << 64) - 1
         row = connection.execute(
             text(
-                "SELECT a.pid, a.application_name, a.client_addr FROM pg_locks l "
+                "SELECT a.pid, a.application_name, a.client_addr, "
+                "extract(epoch FROM now() - a.state_change) FROM pg_locks l "
                 "JOIN pg_stat_activity a ON a.pid = l.pid WHERE l.locktype = 'advisory' AND l.granted "
                 "AND l.classid = :high AND l.objid = :low AND l.database = "
                 "(SELECT oid FROM pg_database WHERE datname = current_database())"
@@ -164,8 +181,9 @@ class PostgresDialect:
             {"high": number >> 32, "low": number & 0xFFFFFFFF},
         ).first()
         if row is None:
-            return ""
-        return f"session {row[0]} ({row[1]}, from {row[2] or 'the local socket'})"
+            return LockHolder()
+        session = f"session {row[0]} ({row[1]}, from {row[2] or 'the local socket'})"
+        return LockHolder(session, float(row[3] or 0))
 
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
@@ -195,6 +213,13 @@ class PostgresDialect:
             kill_safe=flushed,
             power_safe=flushed and values["fsync"] == "on" == values["full_page_writes"],
         )
+
+    def is_transient(self, error: BaseException) -> bool:
+        import psycopg
+
+        if state := getattr(error, "sqlstate", None):
+            return str(state).startswith(_TRANSIENT)
+        return isinstance(error, psycopg.OperationalError) and not _MISCONFIGURED.search(str(error))
 
     def is_full(self, error: BaseException) -> bool:
         return getattr(error, "sqlstate", None) == _DISK_FULL

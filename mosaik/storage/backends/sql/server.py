@@ -16,9 +16,13 @@ If it is not, another process has opened the store, and nothing is written. The 
 the epoch of the last write, which a read-only open leaves unchanged, and counts the write. The count
 is part of the condition, so a rollback is noticed even if the session survives it, as behind a proxy.
 
+The session is a lease. The server ends it after `ServerOptions.session_timeout` of silence, and a thread
+of the engine pings it. So a session that a crash, a firewall or a proxy has left behind frees its lock.
+
 Durability depends on the server's settings, which the engine reads back and reports. Standbys are
 not considered. If the connection is lost during COMMIT, the outcome is unknown. The store is then
-poisoned, and the next open finds out whether the commit happened.
+poisoned, and the next open finds out whether the commit happened. Any other error of the server during
+a write ends the session in the same way, because a new one may reach the new primary.
 """
 
 from __future__ import annotations
@@ -31,12 +35,20 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, contextmanager, suppress
 from hashlib import blake2s
 from pathlib import Path
+from threading import Event, RLock, Thread
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from mosaik._util.descriptors import fork_count, track_socket
-from mosaik.errors import ConfigError, StorageFull, StorageLocked, StorageLost, StorageUnavailable
+from mosaik.errors import (
+    ConfigError,
+    StorageError,
+    StorageFull,
+    StorageLocked,
+    StorageLost,
+    StorageUnavailable,
+)
 from mosaik.primitives.ids import short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description
@@ -61,6 +73,10 @@ _WRITE: Final = 1 << 32
 _MAX_SEGMENTS_PER_READ: Final = 256
 #: Seconds between attempts to take a lock that a dead session may still hold.
 _LOCK_POLL_INTERVAL: Final = 0.05
+#: Seconds between pings, and the silence after which a session is presumed dead. That is less than
+#: the default ``lock_timeout``.
+_PING_INTERVAL: Final = 1.0
+_DEAD_AFTER: Final = 2.5
 #: Bounds the reconnects after a fork, so that a process that forks constantly can still open its
 #: store.
 _CONNECT_ATTEMPTS: Final = 8
@@ -106,6 +122,8 @@ class ServerEngine:
         self._url = url.text()
         self._store = options.store
         self._pid = os.getpid()
+        self._in_use = RLock()
+        self._closed = Event()
         self._engine = dialect.connect(url, options, options.store)
         try:
             with self._translate_errors():
@@ -116,6 +134,7 @@ class ServerEngine:
                 self._lock(options.lock_timeout)
                 number, self.epoch, self._written = self._begin_epoch(create)
                 self.last_write_epoch = self._written % _WRITE
+            Thread(target=self._keep_alive, name="mosaik-ping", daemon=True).start()
         except BaseException:  # end the session, which releases the lock, on any failure
             self.close()
             raise
@@ -160,10 +179,12 @@ class ServerEngine:
             return
         name = f"mosaik\0{self._namespace}"
         if not self._wait_for_lock(name, timeout):
+            holder = self._dialect.lock_holder(self._connection, name)
             raise StorageLocked(
-                f"{self._holder(name)} is creating or migrating the tables; try again "
+                f"{holder.name} is creating or migrating the tables; try again "
                 "when it has finished",
                 url=self._url,
+                is_transient=True,
             )
         with self._transaction():
             schema.ensure(self._connection, self._url)
@@ -172,13 +193,32 @@ class ServerEngine:
     def _lock(self, timeout: float) -> None:
         """Take the store's lock, which is released when the session ends."""
         name = f"mosaik\0{self._namespace}\0{self._store}"
-        if not self._wait_for_lock(name, timeout):
+        if self._wait_for_lock(name, timeout):
+            return
+        holder = self._dialect.lock_holder(self._connection, name)
+        if self._dialect.try_lock(self._connection, name):  # The holder has just gone.
+            return
+        problem = f"{holder.name} has store {self._store!r} open"
+        if holder.idle_seconds >= _DEAD_AFTER:
             raise StorageLocked(
-                f"{self._holder(name)} has store {self._store!r} open, and only one "
-                "process may open a store. Stop that process, or give this node a store "
-                "of its own. If its machine is gone, end its session on the server",
+                f"{problem}, but has been silent for {holder.idle_seconds:.0f} s, as after a crash "
+                "or a lost connection. Wait for its timeout, or end its session on the server",
                 url=self._url,
+                is_transient=True,
             )
+        raise StorageLocked(
+            f"{problem}, and only one process may open a store. Stop that process, or give this "
+            "node a store of its own. If its machine is gone, end its session on the server",
+            url=self._url,
+        )
+
+    def _keep_alive(self) -> None:
+        while not self._closed.wait(_PING_INTERVAL):
+            # The next call of the store reports a lost session.
+            with self._in_use, suppress(StorageError):
+                if not self._closed.is_set():
+                    with self._translate_errors():
+                        self._connection.exec_driver_sql("SELECT 1").close()
 
     def _wait_for_lock(self, name: str, timeout: float) -> bool:
         """Poll for a lock until the timeout, and return whether it was taken. A dead session may still
@@ -190,9 +230,6 @@ class ServerEngine:
                 return False
             time.sleep(_LOCK_POLL_INTERVAL)  # the server sends no notification when a session ends
         return True
-
-    def _holder(self, name: str) -> str:
-        return self._dialect.describe_lock_holder(self._connection, name) or "another session"
 
     def _begin_epoch(self, create: bool) -> tuple[int, int, int]:
         """Increment the store's epoch. The row lock waits for the previous writer's last transaction.
@@ -289,7 +326,7 @@ class ServerEngine:
         connection = self._connection
         written = ((self._written // _WRITE + 1) * _WRITE + self.epoch) & _MAX_INDEX
         fence = {"epoch_": self.epoch, "written_": self._written, "next_": written}
-        with self._translate_errors(), self._transaction():
+        with self._translate_errors(is_write=True), self._transaction():
             try:
                 if connection.execute(self._statements.fence, fence).rowcount != 1:
                     raise self._superseded()
@@ -357,28 +394,34 @@ class ServerEngine:
     def close(self) -> None:
         if self._pid != os.getpid():
             return  # a forked child must not close its parent's connection
+        self._closed.set()
         if hasattr(self, "_connection"):
-            self._connection.invalidate()  # ends the session, which releases the lock
-            self._connection.close()
+            with self._in_use:
+                self._connection.invalidate()  # ends the session, which releases the lock
+                self._connection.close()
         self._engine.dispose()
 
     @contextmanager
-    def _translate_errors(self) -> Generator[None]:
-        """Translate the driver's errors into `StorageError`.
+    def _translate_errors(self, *, is_write: bool = False) -> Generator[None]:
+        """Take the connection for this thread, and translate the driver's errors into `StorageError`.
 
         This also refuses all work once the session is lost. SQLAlchemy would otherwise open a new
         session, which does not hold the lock.
         """
         from sqlalchemy.exc import SQLAlchemyError
 
-        if self._is_lost:
-            raise self._lost("")
-        try:
-            yield
-        except SQLAlchemyError as error:
+        with self._in_use:
             if self._is_lost:
-                raise self._lost(f": {_driver_message(error)}") from error
-            raise _unavailable(error, self._url) from error
+                raise self._lost("")
+            try:
+                yield
+            except SQLAlchemyError as error:
+                if self._is_lost:
+                    raise self._lost(f": {_driver_message(error)}") from error
+                if is_write:
+                    message = f"the server failed a write: {_driver_message(error)}"
+                    raise StorageLost(message, url=self._url) from error
+                raise _unavailable(self._dialect, error, self._url) from error
 
 
 def _driver_message(error: SQLAlchemyError) -> str:
@@ -387,8 +430,12 @@ def _driver_message(error: SQLAlchemyError) -> str:
     return (str(cause).strip().splitlines() or [type(cause).__name__])[0]
 
 
-def _unavailable(error: SQLAlchemyError, url: str) -> StorageUnavailable:
-    return StorageUnavailable(f"database error: {_driver_message(error)}", url=url)
+def _unavailable(dialect: Dialect, error: SQLAlchemyError, url: str) -> StorageUnavailable:
+    return StorageUnavailable(
+        f"database error: {_driver_message(error)}",
+        url=url,
+        is_transient=dialect.is_transient(getattr(error, "orig", None) or error),
+    )
 
 
 def _batches(segments: Sequence[tuple[int, bytes]]) -> Generator[Sequence[tuple[int, bytes]]]:
@@ -426,7 +473,7 @@ def _explain_missing(dialect: Dialect, url: StorageURL, options: ServerOptions) 
     except SQLAlchemyError as error:
         if _NO_DATABASE.search(_driver_message(error)):
             return "the database does not exist"
-        raise _unavailable(error, url.text()) from error
+        raise _unavailable(dialect, error, url.text()) from error
     finally:
         engine.dispose()
 

@@ -72,10 +72,10 @@ def query(store: Any, statement: str) -> Any:
 def test_session_overrides_harmful_server_settings(stores: ServerUnderTest, tmp_path: Path) -> None:
     store = open_storage(stores.url(tmp_path), peer=PEER)
     if stores.kind.name == "postgres":
-        assert query(store, "SHOW idle_session_timeout") == "0"
+        assert query(store, "SHOW idle_session_timeout") == "30s"
         assert query(store, "SHOW transaction_isolation") == "read committed"
     else:
-        assert query(store, "SELECT @@wait_timeout") == 31_536_000
+        assert query(store, "SELECT @@wait_timeout") == 30
         assert query(store, "SELECT @@tx_isolation") == "READ-COMMITTED"
         engines = stores.execute(
             "SELECT DISTINCT engine FROM information_schema.tables WHERE table_schema = DATABASE()"
