@@ -84,7 +84,7 @@ groups:
           description: "Delete keys, or raise the quota with `mosaik kv quota`."
 
       - alert: MosaikSnapshotsFailing
-        expr: mosaik_problems{code="snapshot_failed"} > 0
+        expr: mosaik_problems{code=~"snapshot_failed|snapshot_stalled"} > 0
         for: 15m
         labels:
           severity: warning

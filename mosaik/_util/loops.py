@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import os
 import selectors
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Condition
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
+from weakref import WeakValueDictionary
 
 from mosaik._util.gevent import has_gevent, native_rlock, unpatched
 from mosaik.errors import ConfigError
 
 T = TypeVar("T")
 P = ParamSpec("P")
+
+_THREADS_PER_RESOURCE: Final = 8
+#: By process id and resource, because a forked child has none of the threads.
+_io_executors: Final[WeakValueDictionary[Hashable, LastingExecutor]] = WeakValueDictionary()
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -92,6 +98,24 @@ class LastingExecutor(ThreadPoolExecutor):
         except RuntimeError:  # Some versions of Python start no thread during the exit.
             run()
         return future
+
+
+def io_executor(resource: Hashable) -> LastingExecutor:
+    """Return the thread pool for one directory or store. Its threads end with the last reference to it.
+
+    A volume or a server can hang. That must take no thread from the application or another resource.
+    """
+    unused = LastingExecutor(_THREADS_PER_RESOURCE, "mosaik-io")
+    return _io_executors.setdefault((os.getpid(), resource), unused)
+
+
+async def run_io(resource: Hashable, function: Callable[[], T]) -> T:
+    """Like `run_in_thread`, for a function that hangs if ``resource`` does."""
+    executor = io_executor(resource)
+    try:
+        return await asyncio.get_running_loop().run_in_executor(executor, function)
+    finally:
+        del executor  # A traceback would keep the threads alive.
 
 
 async def run_in_thread(function: Callable[[], T]) -> T:

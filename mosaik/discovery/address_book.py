@@ -12,11 +12,13 @@ is therefore never evicted in favour of an unverified one.
 import asyncio
 import logging
 from collections.abc import Container, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
 
+from mosaik._util.loops import run_io
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
@@ -111,7 +113,7 @@ class AddressBook:
         self._changed.clear()
         raw = msgspec.json.encode({peer.hex(): record for peer, record in self._records.items()})
         try:
-            await asyncio.to_thread(_write, self._path, raw)
+            await run_io(self._path, partial(_write, self._path, raw))
         except OSError as error:
             log.warning("cannot write the address book %s: %s", self._path, error)
 

@@ -1,6 +1,5 @@
 """Name the file of a backup, and write it so that it appears complete or not at all."""
 
-import asyncio
 import errno
 import os
 from collections.abc import AsyncIterator, Callable
@@ -9,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from mosaik._util.fs import sync_directory
+from mosaik._util.loops import io_executor, run_io
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable
 from mosaik.primitives.ids import short
 
@@ -39,7 +39,7 @@ async def write_backup(
     """
     partial = path.with_name(path.name + ".part")
     try:
-        if await asyncio.to_thread(path.exists):
+        if await run_io(path.parent, path.exists):
             raise _already_exists(path)
         return await _write(partial, path, pieces, report)
     except FileExistsError as error:
@@ -59,7 +59,9 @@ async def _write(
     import aiofiles
 
     size = 0
-    async with aiofiles.open(partial, "xb", opener=_open_for_owner) as file:
+    async with aiofiles.open(
+        partial, "xb", opener=_open_for_owner, executor=io_executor(path.parent)
+    ) as file:
         try:
             async for piece in pieces:
                 await file.write(piece)
@@ -67,9 +69,9 @@ async def _write(
                 if report is not None:
                     report(len(piece))
             await file.flush()
-            await asyncio.to_thread(_publish, file.fileno(), partial, path)
+            await run_io(path.parent, lambda: _publish(file.fileno(), partial, path))
         except BaseException:  # also clean up after a cancellation
-            await asyncio.to_thread(partial.unlink, missing_ok=True)
+            await run_io(path.parent, lambda: partial.unlink(missing_ok=True))
             raise
     return size
 

@@ -38,6 +38,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
+from mosaik._util.loops import io_executor
 from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
@@ -310,20 +311,24 @@ class Writer:
         self.worker = worker
 
     @classmethod
-    async def open(cls, opener: Callable[[], Store]) -> Self:
+    async def open(cls, opener: Callable[[], Store], name: str = "") -> Self:
         """Open a store in another thread, and return a writer that owns it.
 
         Args:
             opener: The blocking function that opens the store. Its exceptions propagate.
+            name: Identifies the store. Attempts that hang delay only those with the same name.
         """
         attempt = _OpenAttempt(opener)
-        opened = asyncio.get_running_loop().run_in_executor(None, attempt.open)
+        executor = io_executor(name)
+        opened = asyncio.get_running_loop().run_in_executor(executor, attempt.open)
         try:
             store = await asyncio.shield(opened)
         except asyncio.CancelledError:
             opened.add_done_callback(lambda done: done.cancelled() or done.exception())
             attempt.cancel()
             raise
+        finally:
+            del executor  # A traceback would keep the threads alive.
         try:
             return cls(store, owned=True)
         except BaseException:

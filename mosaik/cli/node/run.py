@@ -21,6 +21,7 @@ import click
 
 from mosaik._util.loops import new_event_loop, run_together
 from mosaik.cli.config import load_key, load_key_and_machine
+from mosaik.cli.node.lines import BackgroundHandler
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.cli.output import format_error
 from mosaik.config import Config, LoggingSection
@@ -36,6 +37,7 @@ T = TypeVar("T")
 #: The groups that an exception from their state machine has ended, with their errors.
 _Halted = dict["Group[Any, Any, Any]", GroupTerminated]
 
+_STDERR: Final = 2
 _PR_SET_PDEATHSIG: Final = 1
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -74,11 +76,12 @@ class JsonFormatter(logging.Formatter):
 
 
 def configure_logging(settings: LoggingSection) -> None:
-    """Send the process's log records to standard error."""
-    handler = logging.StreamHandler(sys.stderr)
+    """Send the process's log records to standard error, unless they have a handler already."""
     is_json = settings.format == "json"
-    handler.setFormatter(JsonFormatter() if is_json else logging.Formatter(_TEXT))
-    logging.basicConfig(level=settings.level.upper(), handlers=[handler])
+    if not logging.root.handlers:
+        handler = BackgroundHandler(_STDERR)
+        handler.setFormatter(JsonFormatter() if is_json else logging.Formatter(_TEXT))
+        logging.basicConfig(level=settings.level.upper(), handlers=[handler])
     logging.captureWarnings(capture=is_json)
 
 
@@ -101,6 +104,8 @@ def run_node(load: Callable[[], Config], *, events: bool, control: bool) -> None
     finally:
         if writer is not None:
             writer.close()
+        for handler in logging.root.handlers:  # The command prints its error last.
+            handler.flush()
 
 
 @contextmanager

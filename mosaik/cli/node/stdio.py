@@ -17,17 +17,14 @@ import asyncio
 import json
 import os
 import pickle
-import select
 import sys
-import time
 from base64 import b64encode
 from collections.abc import Callable
-from queue import SimpleQueue
-from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
+from mosaik.cli.node.lines import LineWriter
 from mosaik.errors import Rejected
 from mosaik.groups import Consistency
 from mosaik.machines import StateMachine
@@ -36,10 +33,6 @@ from mosaik.primitives.encoding.codec import decode_json
 if TYPE_CHECKING:
     from mosaik.groups import Group
 
-#: Seconds that a stopping node waits for its last events to be written.
-_CLOSE_TIMEOUT: Final = 2.0
-#: Seconds between write attempts while the disk is full.
-_RETRY_DELAY: Final = 0.5
 #: Maximum length of a request, in bytes. A longer one stops the node.
 _MAX_LINE: Final = 64 * 1024 * 1024
 
@@ -58,34 +51,15 @@ class EventWriter:
 
     def __init__(self) -> None:
         sys.stdout.flush()
-        # Use a raw descriptor: the interpreter aborts at exit if a blocked thread holds a buffered
-        # file.
-        self._output: Final = os.dup(sys.stdout.fileno())
+        self._lines: Final = LineWriter(os.dup(sys.stdout.fileno()))
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
-        self._lines: Final[SimpleQueue[bytes]] = SimpleQueue()
-        self._thread: Final = Thread(target=self._write, name="mosaik-events", daemon=True)
-        self._thread.start()
 
     def report(self, event: str, **fields: Any) -> None:
-        self._lines.put(json.dumps({"event": event, **fields}).encode() + b"\n")
+        self._lines.write(json.dumps({"event": event, **fields}).encode() + b"\n")
 
     def close(self) -> None:
         """Wait briefly for the queued events to be written."""
-        self._lines.put(b"")
-        self._thread.join(_CLOSE_TIMEOUT)
-
-    def _write(self) -> None:
-        has_reader = True
-        while line := self._lines.get():
-            while line and has_reader:
-                try:
-                    line = line[os.write(self._output, line) :]
-                except (BrokenPipeError, ConnectionResetError):
-                    has_reader = False  # discard further events
-                except BlockingIOError:  # another process that shares the descriptor set O_NONBLOCK
-                    select.select([], [self._output], [])
-                except OSError:  # the output is a file on a full disk
-                    time.sleep(_RETRY_DELAY)  # no event signals free space
+        self._lines.flush()
 
 
 class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):

@@ -19,10 +19,12 @@ the new key must be a majority. They then hold every committed entry, and can co
 import asyncio
 import logging
 import os
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from mosaik._util.fs import make_directory
+from mosaik._util.loops import run_io
 from mosaik.errors import StorageUnavailable
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.activity import Activity
@@ -65,7 +67,9 @@ class RetiredKeys:
         async with self._lock:
             if self._path is not None and (floor := self._keys.floor) > self._recorded:
                 try:
-                    await asyncio.to_thread(make_directory, self._path / str(floor))
+                    await run_io(
+                        self._path.parent, partial(make_directory, self._path / str(floor))
+                    )
                 except OSError as error:
                     failure = self._failure(error)
                     self._activity.record("keys_not_recorded", str(failure), logging.ERROR)

@@ -16,6 +16,7 @@ from mosaik.groups.runtime.log.io import slow_write_timeout
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
 from mosaik.primitives.ids import short
+from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
 _RECONNECT: Final = "Start it or repair the network."
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
@@ -126,6 +127,11 @@ CATALOG: Final = {
         "The last attempt to take a snapshot failed with {error}, so the log keeps growing.",
         "The node retries. Its log has the error, which is in the snapshot store or in the state.",
     ),
+    "snapshot_stalled": (
+        "warning",
+        "The snapshot store has not answered for {seconds:g} s, so the log keeps growing.",
+        "Check its volume, or its server and the link to it. The node continues when the call returns.",
+    ),
     "unserved_logs": (
         "warning",
         "The store holds commands of groups that this node does not serve: {groups}.",
@@ -230,6 +236,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("command_undecided", index=failures.pending.index, members=failures.blockers)
     if (count := running.transfers.outdated_downloads) > 1:
         yield problem("cannot_catch_up", count=count)
+    if (inventory := running.snapshots.inventory) and inventory.archive.watch.is_stalled:
+        yield problem("snapshot_stalled", seconds=STALL_TIMEOUT)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
 

@@ -17,6 +17,7 @@ from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.contract import SnapshotStore
 from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
+from mosaik.storage.snapshots.stalls import StallWatch
 
 log = logging.getLogger("mosaik.storage")
 
@@ -42,6 +43,7 @@ class SnapshotArchive:
 
     def __init__(self, store: SnapshotStore, *, group: bytes, peer: bytes, keys: Keys = ()) -> None:
         self.store: SnapshotStore = EncryptedSnapshotStore(store, keys) if keys else store
+        self.watch = StallWatch(self.store)
         self._has_previous_keys = len(keys) > 1
         self._group = bytes(group)
         self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
@@ -59,8 +61,12 @@ class SnapshotArchive:
             with suppress(SnapshotUnavailable):  # Every read checks the key again.
                 await self.store.key_of(needed.name)
         if self._has_previous_keys:
-            await self.store.rewrite(self._marker)
-            await self.store.rewrite(self._prefix)
+            try:
+                await self.store.rewrite(self._marker)
+                await self.store.rewrite(self._prefix)
+            except SnapshotUnavailable as error:
+                error.is_transient = True  # As during a restore, the group waits for the store.
+                raise
 
     async def write(
         self, last_included: LogId, metadata: SnapshotMetadata, chunks: AsyncIterable[bytes]
@@ -81,7 +87,7 @@ class SnapshotArchive:
         # Two snapshots of one index can differ. The second must not replace a file that the log names.
         name = self._name(last_included, os.urandom(8))
         async with aclosing(encode()) as blocks:
-            await self.store.put(name, blocks)
+            await self.watch.put(name, blocks)
         return encoder.ref(name)
 
     async def write_raw(self, ref: SnapshotRef, blocks: AsyncIterable[bytes]) -> SnapshotRef:
@@ -96,13 +102,13 @@ class SnapshotArchive:
             decoder.finish()
 
         async with aclosing(check()) as checked:
-            await self.store.put(name, checked)
+            await self.watch.put(name, checked)
         return msgspec.structs.replace(ref, name=name)
 
     async def read(self, ref: SnapshotRef) -> AsyncGenerator[bytes, None]:
         """Yield the chunks that were passed to `write`. `InvalidSnapshot` may follow some of them."""
         decoder = self._decoder(ref.name, ref)
-        async with aclosing(self.store.get(ref.name)) as blocks:
+        async with aclosing(self.watch.get(ref.name)) as blocks:
             async for block in blocks:
                 decoder.feed(block)
                 while decoder.has_record():
@@ -112,7 +118,7 @@ class SnapshotArchive:
 
     def read_raw(self, ref: SnapshotRef, offset: int = 0) -> AsyncGenerator[bytes, None]:
         """Yield the stored bytes from `offset` on, without checking them."""
-        return self.store.get(ref.name, offset)
+        return self.watch.get(ref.name, offset)
 
     async def verify(self, ref: SnapshotRef) -> None:
         """Read a whole snapshot. Raise `InvalidSnapshot` unless it is this group's intact ``ref``."""
@@ -127,7 +133,7 @@ class SnapshotArchive:
         """
         ending = b""
         with suppress(InvalidSnapshot, SnapshotUnavailable):
-            async with aclosing(self.store.get(ref.name, ref.size - _ENDING)) as blocks:
+            async with aclosing(self.watch.get(ref.name, ref.size - _ENDING)) as blocks:
                 async for block in blocks:
                     ending = (ending + block)[: _ENDING + 1]
         try:
@@ -136,7 +142,7 @@ class SnapshotArchive:
         except InvalidSnapshot as error:
             return error
         except SnapshotUnavailable as error:
-            if ref.name in await self.store.names(self._prefix):
+            if ref.name in await self.watch.wait(self.store.names(self._prefix)):
                 raise
             return error
         if ending:
@@ -148,7 +154,7 @@ class SnapshotArchive:
     ) -> builtins.list[SnapshotRef]:
         """Return the valid snapshots, oldest first. Read each in full, and report those that cannot be."""
         refs: builtins.list[SnapshotRef] = []
-        for name in sorted(await self.store.names(self._prefix)):
+        for name in sorted(await self.watch.wait(self.store.names(self._prefix))):
             try:
                 with suppress(InvalidSnapshot):
                     refs.append(await self._scan(name, None))
@@ -166,12 +172,12 @@ class SnapshotArchive:
         """
         kept = {ref.name for ref in refs}
         self._endings = {name: end for name, end in self._endings.items() if name in kept}
-        await self.store.delete_partial(self._prefix)
-        for name in sorted(await self.store.names(self._prefix)):
+        await self.watch.wait(self.store.delete_partial(self._prefix))
+        for name in sorted(await self.watch.wait(self.store.names(self._prefix))):
             if name not in kept and (clusters is None or await self._may_delete(name, clusters)):
-                await self.store.delete(name)
+                await self.watch.wait(self.store.delete(name))
         if isinstance(self.store, EncryptedSnapshotStore):
-            for name in await self.store.leftovers(self._prefix):
+            for name in await self.watch.wait(self.store.leftovers(self._prefix)):
                 self._warn_once(name, "is not encrypted with the current key")
 
     def _warn_once(self, name: str, problem: str) -> None:
@@ -196,7 +202,7 @@ class SnapshotArchive:
     async def _read_header(self, name: str) -> Header | None:
         """Return a file's header, or None if the file ends before it."""
         decoder = self._decoder(name, None)
-        async with aclosing(self.store.get(name)) as blocks:
+        async with aclosing(self.watch.get(name)) as blocks:
             async for block in blocks:
                 decoder.feed(block)
                 if decoder.has_record():
@@ -212,7 +218,7 @@ class SnapshotArchive:
 
     async def _scan(self, name: str, expected: SnapshotRef | None) -> SnapshotRef:
         decoder = self._decoder(name, expected)
-        async with aclosing(self.store.get(name)) as blocks:
+        async with aclosing(self.watch.get(name)) as blocks:
             async for block in blocks:
                 await _check_block(decoder, block)
         return decoder.finish()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 import aiofiles
 
 from mosaik._util.fs import make_directory, sync_directory
-from mosaik._util.loops import run_in_thread, run_to_completion
+from mosaik._util.loops import io_executor, run_io, run_to_completion
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots.contract import READ_SIZE, is_valid_name, require_valid_name
 from mosaik.storage.url import StorageURL
@@ -52,22 +52,22 @@ class FileSnapshotStore:
         action = f"write snapshot {name}"
         try:
             with self._translate_errors(action):
-                await run_to_completion(run_in_thread(self._create_directory))
+                await run_to_completion(run_io(self.directory, self._create_directory))
             async with self._open(partial, "xb", action) as file:
                 unsynced = 0
                 async for block in blocks:  # Its errors are the caller's and are not translated.
                     with self._translate_errors(action):
                         unsynced += await file.write(block)
                         if unsynced >= _SYNC_INTERVAL:
-                            await run_to_completion(_sync(file))
+                            await run_to_completion(_sync(self.directory, file))
                             unsynced = 0
                 with self._translate_errors(action):
-                    await run_to_completion(_sync(file))
+                    await run_to_completion(_sync(self.directory, file))
             with self._translate_errors(action):
-                await run_to_completion(run_in_thread(lambda: _publish(partial, path)))
+                await run_to_completion(run_io(self.directory, lambda: _publish(partial, path)))
         except BaseException:
             with suppress(OSError):
-                await run_to_completion(run_in_thread(partial.unlink))
+                await run_to_completion(run_io(self.directory, partial.unlink))
             raise
 
     async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
@@ -104,7 +104,7 @@ class FileSnapshotStore:
     async def _list(self, prefix: str) -> list[str]:
         with self._translate_errors("list the snapshots"):
             try:
-                names = await run_in_thread(lambda: os.listdir(self.directory))
+                names = await run_io(self.directory, lambda: os.listdir(self.directory))
             except FileNotFoundError:
                 return []
         return [name for name in names if name.startswith(prefix)]
@@ -112,7 +112,7 @@ class FileSnapshotStore:
     async def _unlink(self, path: Path) -> None:
         # The directory is not synced: a file that returns after a power loss is deleted again.
         with self._translate_errors(f"delete snapshot {path.name}"):
-            await run_to_completion(run_in_thread(lambda: path.unlink(missing_ok=True)))
+            await run_to_completion(run_io(self.directory, lambda: path.unlink(missing_ok=True)))
 
     @asynccontextmanager
     async def _open(
@@ -122,7 +122,9 @@ class FileSnapshotStore:
         opened: list[AsyncBufferedReader] = []
 
         async def open_file() -> None:
-            file = await aiofiles.open(path, mode, opener=_open_for_owner)
+            file = await aiofiles.open(
+                path, mode, opener=_open_for_owner, executor=io_executor(self.directory)
+            )
             opened.append(cast("AsyncBufferedReader", file))
 
         try:
@@ -152,9 +154,9 @@ def _open_for_owner(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-async def _sync(file: AsyncBufferedReader) -> None:
+async def _sync(directory: Path, file: AsyncBufferedReader) -> None:
     await file.flush()
-    await run_in_thread(lambda: os.fsync(file.fileno()))
+    await run_io(directory, lambda: os.fsync(file.fileno()))
 
 
 def _publish(partial: Path, path: Path) -> None:

@@ -329,7 +329,7 @@ async def _open_writer(choice: StorageChoice, node: HostNode, check: StoreCheck 
         with using_keys(node.encryption_keys):
             return check.open(chosen) if check else open_unrecorded(chosen, peer=node.peer)
 
-    return await Writer.open(open_store)
+    return await Writer.open(open_store, f"{node.peer} {chosen}")
 
 
 async def open_corrupt_log(

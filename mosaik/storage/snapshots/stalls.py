@@ -1,0 +1,73 @@
+"""Noticing that a call to a snapshot store hangs."""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable
+from contextlib import aclosing
+from typing import Final, TypeVar
+
+from mosaik.storage.snapshots.contract import SnapshotStore
+
+log = logging.getLogger("mosaik.storage")
+
+T = TypeVar("T")
+
+#: Seconds without progress after which a call counts as stalled.
+STALL_TIMEOUT: Final = 20.0
+
+
+class StallWatch:
+    """Times the calls to one store. The time in which the store waits for its caller does not count."""
+
+    def __init__(self, store: SnapshotStore) -> None:
+        self._store: Final = store
+        self._timers: Final[dict[object, asyncio.TimerHandle]] = {}
+        self._stalled: Final[set[object]] = set()
+
+    @property
+    def is_stalled(self) -> bool:
+        return bool(self._stalled)
+
+    async def wait(self, call: Awaitable[T]) -> T:
+        """Await a call to the store."""
+        self._start(call)
+        try:
+            return await call
+        finally:
+            self._stop(call)
+
+    async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:
+        """Call `SnapshotStore.put`. Each block that the store takes is progress."""
+
+        async def feed() -> AsyncGenerator[bytes, None]:
+            self._stop(call)
+            async for block in blocks:
+                self._start(call)
+                yield block
+                self._stop(call)
+            self._start(call)
+
+        async with aclosing(feed()) as fed:
+            call = self._store.put(name, fed)
+            await self.wait(call)
+
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        """Call `SnapshotStore.get`. Each block that the store yields is progress."""
+        async with aclosing(self._store.get(name, offset)) as blocks:
+            while (block := await self.wait(anext(blocks, None))) is not None:
+                yield block
+
+    def _start(self, call: object) -> None:
+        loop = asyncio.get_running_loop()
+        self._timers[call] = loop.call_later(STALL_TIMEOUT, self._on_stall, call)
+
+    def _stop(self, call: object) -> None:
+        self._stalled.discard(call)
+        if (timer := self._timers.pop(call, None)) is not None:
+            timer.cancel()
+
+    def _on_stall(self, call: object) -> None:
+        if not self._stalled:
+            message = "%s: the snapshot store has not answered for %g s"
+            log.warning(message, self._store.url, STALL_TIMEOUT)
+        self._stalled.add(call)
