@@ -56,6 +56,9 @@ from mosaik.storage.url import StorageURL, is_memory_url
 
 _logger = logging.getLogger(__name__)
 
+#: The logs whose first entry failed to be written. It may be readable, yet not durable.
+_unrecorded: set[tuple[Path, bytes]] = set()
+
 _locks: Final[WeakValueDictionary[tuple[Path, str], ForkSafeLock]] = WeakValueDictionary()
 _locks_lock: Final = ForkSafeLock()
 
@@ -130,13 +133,16 @@ class StoreCheck:
         self.require_expected(log)
         expected, found = self._manifest.get(self._identity), self._entry_for(log)
         live = expected if expected is not None and not expected.reset else None
-        if live is not None and live.store == found.store:
+        key = self._manifest.data_dir, self._identity.group
+        if live is not None and live.store == found.store and key not in _unrecorded:
             self._recorded = live
             self.refresh(log)
             return
         if not _is_durable(log.store):
             return
+        _unrecorded.add(key)
         self._manifest.put(found)
+        _unrecorded.discard(key)
         self._recorded = found
         for other in self._manifest.with_key(self._identity.key):
             if other.machine != found.machine and _is_same_replica(other, found):

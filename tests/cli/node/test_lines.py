@@ -27,6 +27,7 @@ def test_log_that_nobody_reads_drops_records_and_counts_them() -> None:
     pipe = subprocess.PIPE
     command = [sys.executable, "-c", FLOOD]
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
+        assert process.stdout is not None
         has_gone_on = bool(select.select([process.stdout], [], [], 30)[0])
         *kept, notice, last = process.communicate()[1].splitlines()
     assert has_gone_on

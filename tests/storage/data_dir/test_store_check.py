@@ -28,6 +28,7 @@ from mosaik.transport.identity import KEY_NAME, read_key_file
 from tests.storage.backends.user.stores import CountingLmdb, DictStore
 from tests.storage.durability.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
 from tests.storage.stores import require
+from tests.waiting import until
 
 
 class OtherCounter(Counter):
@@ -367,11 +368,16 @@ def test_log_is_not_used_before_its_entry_is_durable(
     def full(_: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
+    async def keep_trying() -> None:
+        async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
+            running = group._running
+            await until(lambda: running.activity.counters.store_failures > 1 or bool(running.view))
+            assert running.view is None
+            assert running.store_error == StorageFull.__name__
+
     with monkeypatch.context() as patch:
         patch.setattr("mosaik.storage.data_dir.manifest.sync_directory", full)
-        with pytest.raises(GroupTerminated) as ended:
-            add(node, "lmdb")
-        assert isinstance(ended.value.__cause__, StorageFull)
+        asyncio.run(keep_trying())
     shutil.rmtree(node / "manifest")  # As after a crash: the log exists, but its entry does not.
     assert add(node, "lmdb") == 1
     monkeypatch.setattr("mosaik.storage.data_dir.manifest.sync_directory", full)
