@@ -199,7 +199,7 @@ class StorageMismatch(StorageError):
 
 
 class UnexpectedStore(StorageMismatch):
-    """The store is missing, empty, or not the one that holds this node's log. No log was created.
+    """The store is missing, empty, or not the one that holds this node's log. No entry was written.
 
     Attributes:
         expected: The URL of the store that holds the log, without secrets, or empty if it is

@@ -22,6 +22,8 @@ summarizes what else the node knows in a gate:
   group on this node runs it. The key or the machine has probably changed. If nothing else prevents the
   bootstrap, and the log is still unserved `JOIN_TIMEOUT` seconds later, the group ends with
   `StorageMismatch`.
+* *Closed by an earlier cluster*: the database server or the snapshot store already holds data of this
+  group (see `mosaik.groups.runtime.earlier_cluster`). The group ends in the same way.
 
 The guard never stops a node that has a log. For such a node it logs each mismatch once, and each
 setting that differs from the one recorded in the log.
@@ -79,8 +81,16 @@ class BootstrapGuard:
         self._url = ""
         self._logs: Mapping[bytes, LogIdentity] = {}
         self._blocking_logs: list[LogIdentity] = []
-        #: Since when only unserved logs have prevented the bootstrap.
+        #: Since when only unserved logs or an earlier cluster have prevented the bootstrap.
         self._blocked_at: float | None = None
+        #: The refusal, if an earlier cluster was found, and a search that may still find one.
+        self.earlier_cluster: StorageMismatch | None = None
+        self.search: asyncio.Task[StorageMismatch | None] | None = None
+
+    async def stop(self) -> None:
+        search, self.search = self.search, None
+        if search is not None and search.cancel():
+            await asyncio.wait([search])
 
     def attach(self, url: str, logs_with_commands: Mapping[bytes, LogIdentity]) -> None:
         """Follow the logs of the store that was just opened."""
@@ -132,8 +142,12 @@ class BootstrapGuard:
         key, machine = self._config.key.lineage, self._config.components["machine"]
         logs = [] if self._config.consensus.allow_unserved_logs else self.unserved_logs()
         self._blocking_logs = [each for each in logs if each.key == key or each.machine == machine]
+        if self.search is not None and self.search.done():
+            self.earlier_cluster = self.earlier_cluster or self.search.result()
+            self.search = None
+        may_have_data = self._blocking_logs or self.earlier_cluster or self.search
         self._gate = BootstrapGate(
-            closed=bool(dialling or self._claimants or self._mismatch or self._blocking_logs),
+            closed=bool(dialling or self._claimants or self._mismatch or may_have_data),
             isolated=unreached and self._config.consensus.bootstrap_expect is None,
         )
         return self._gate
@@ -155,7 +169,7 @@ class BootstrapGuard:
         """Log what the replica waits for, and how its settings differ from its peers'.
 
         Raises if the replica has no log and no cluster to join while a peer's settings differ, or if it
-        would bootstrap beside an unserved log.
+        would bootstrap beside an unserved log or an earlier cluster.
         """
         mismatches = self._mesh.comparisons.take_new_mismatches()
         if view.bootstrap_progress is not None:
@@ -182,7 +196,7 @@ class BootstrapGuard:
             return
         if self._mismatch is not None and not waiting.may_join and not self._claimants:
             raise self._mismatch
-        self._check_unserved_logs(waiting)
+        self._check_existing_data(waiting)
         if self._gate.isolated and waiting.candidates == 1:
             addresses = ", ".join(self._node.bootstrap_status().addresses)
             self._warn_once(
@@ -204,8 +218,9 @@ class BootstrapGuard:
                 "expected", _too_few_nodes_message(waiting, waited, consensus.bootstrap_expect or 1)
             )
 
-    def _check_unserved_logs(self, waiting: BootstrapProgress) -> None:
-        if not self._blocking_logs or isinstance(self._config.consensus.leadership, Observer):
+    def _check_existing_data(self, waiting: BootstrapProgress) -> None:
+        has_data = self._blocking_logs or self.earlier_cluster
+        if not has_data or isinstance(self._config.consensus.leadership, Observer):
             self._blocked_at = None
         elif waiting.may_join or self._claimants:
             return
@@ -214,7 +229,7 @@ class BootstrapGuard:
             if waiting.candidates >= max(waiting.expected, 2 if self._gate.isolated else 1):
                 self._blocked_at = self._loop.time()
         elif self._loop.time() >= self._blocked_at + JOIN_TIMEOUT:
-            raise self._refusal(self._blocking_logs)
+            raise self.earlier_cluster or self._refusal(self._blocking_logs)
 
     def _refusal(self, logs: list[LogIdentity]) -> StorageMismatch:
         key = self._config.key.lineage

@@ -61,6 +61,7 @@ from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.file_watch import FileWatch
+from mosaik.groups.runtime.earlier_cluster import search_database, search_snapshots
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
@@ -331,6 +332,8 @@ class RunningGroup:
             core = Consensus(parameters, recovered, rng, self._loop.time())
             if opened.volatile:
                 _require_not_durable_member(core)
+            elif not (self._served or core.view.cluster_id):
+                await self._search_earlier_cluster(opened)
             if self._stop.is_set():
                 return
             self._interrupt = self._loop.create_future()
@@ -366,6 +369,15 @@ class RunningGroup:
                 await self.snapshots.wait_idle()
             finally:
                 await opened.close()
+
+    async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
+        self.guard.earlier_cluster = await search_database(self.config, opened)
+        archive = self._open_archive(opened)
+        in_data_dir = self.policy.store is None and self.policy.url in (None, "file")
+        if archive is not None and not (in_data_dir or self.guard.search):
+            # In the background, because joining a cluster must not wait for the snapshot store.
+            self.guard.search = self._loop.create_task(search_snapshots(self.config, archive))
+            self.guard.search.add_done_callback(lambda _: self.port.wake())
 
     def _record_start(self, opened: OpenedLog, view: View) -> None:
         engine, peer = opened.describe().engine, self.node.peer.short
@@ -497,6 +509,7 @@ class RunningGroup:
             self.activity.record("closed", f"closed at index {applied}", index=applied)
         self._driver.stop(self.terminated)
         await self.mesh.stop("the group was closed", self.terminated)
+        await self.guard.stop()
         await self.retired_keys.save()
         if self.storage.ends_with_group and not self._log_deleted:
             await self._delete_snapshots()  # The log is gone, and no later run would delete them.

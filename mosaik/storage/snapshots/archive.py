@@ -15,7 +15,7 @@ from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.contract import SnapshotStore
-from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore
+from mosaik.storage.snapshots.encrypted import EncryptedSnapshotStore, stored_names
 from mosaik.storage.snapshots.format import Decoder, Encoder, Header
 from mosaik.storage.snapshots.stalls import StallWatch
 
@@ -161,6 +161,11 @@ class SnapshotArchive:
             except SnapshotUnavailable as error:
                 on_unreadable(error)
         return sorted(refs, key=lambda ref: ref.last_included.index)
+
+    async def names_of_group(self) -> builtins.list[str]:
+        """Return the stored names of all nodes' snapshots of this group."""
+        store = self.store.inner if isinstance(self.store, EncryptedSnapshotStore) else self.store
+        return sorted(await stored_names(store, f"{self._group[:8].hex()}-"))
 
     async def retain(
         self, refs: Iterable[SnapshotRef], clusters: Container[bytes] | None = None

@@ -31,6 +31,11 @@ def _stored_name(name: str, key: EncryptionKey) -> str:
     return f"{_PREFIX}{name}.{key.id}"
 
 
+async def stored_names(store: SnapshotStore, prefix: str) -> list[str]:
+    """Return the names under which objects are stored, whether encrypted with any key or not at all."""
+    return [*await store.names(prefix), *await store.names(_PREFIX + prefix)]
+
+
 class EncryptedSnapshotStore:
     """A `SnapshotStore` that keeps its objects encrypted in another one, which it closes."""
 
@@ -99,7 +104,7 @@ class EncryptedSnapshotStore:
 
     async def leftovers(self, prefix: str) -> list[str]:
         """Return the stored names of the objects that are not encrypted with the first key."""
-        stored = [*await self.inner.names(prefix), *await self.inner.names(_PREFIX + prefix)]
+        stored = await stored_names(self.inner, prefix)
         return [name for name in stored if not name.endswith(f".{self._keys[0].id}")]
 
     async def _list(self, prefix: str) -> list[tuple[str, str]]:

@@ -66,6 +66,7 @@ from mosaik.storage.store.ownership import (
     plain_identity,
 )
 from mosaik.storage.store.repair import pruned_state
+from mosaik.storage.store.siblings import HasSiblings, SiblingLog, sibling_logs
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.verify import verify
 
@@ -325,6 +326,14 @@ class EngineStore:
                     if (record := self.catalog.get(group)).hard_state.first_command:
                         found.append(record.identity)
         return found
+
+    def sibling_logs(self, family: bytes) -> list[SiblingLog]:
+        """Return the logs of this family of groups, with commands, in the database's other stores."""
+        if not isinstance(self.fence, HasSiblings):
+            return []
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            return sibling_logs(self.fence, family, self.keys)
 
     def has_log(self, group: bytes) -> bool:
         """Return True if the store holds this group's log."""

@@ -160,15 +160,17 @@ async def test_no_table_of_an_encrypted_node_holds_the_marker(
 
     plain, encrypted = tmp_path / "plain", tmp_path / "encrypted"
     await fill(plain, storage=subject.url(plain))
-    assert (of_plain_node := rows_with_marker())
+    assert rows_with_marker()
+    await run("log", "reset", subject.url(plain), "--data-dir", plain, "--yes")
     await fill(encrypted, KEY, storage=subject.url(encrypted))
     await require_serves(encrypted, NEW_KEY, KEY, storage=subject.url(encrypted))
-    assert (rows_with_marker(), leaks(encrypted)) == (of_plain_node, [])
+    assert (rows_with_marker(), leaks(encrypted)) == (0, [])
     assert isinstance(
         await refusal(encrypted, KEY, storage=subject.url(encrypted)), StorageMismatch
     )
 
 
+@pytest.mark.real_time
 @pytest.mark.slow
 async def test_no_s3_object_or_temporary_file_holds_the_marker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

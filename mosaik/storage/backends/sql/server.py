@@ -27,6 +27,7 @@ a write ends the session in the same way, because a new one may reach the new pr
 
 from __future__ import annotations
 
+import copy
 import logging
 import os
 import re
@@ -49,7 +50,7 @@ from mosaik.errors import (
     StorageLost,
     StorageUnavailable,
 )
-from mosaik.primitives.ids import short
+from mosaik.primitives.ids import DIGEST_SIZE, short
 from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe
@@ -113,7 +114,7 @@ class _Statements:
 
 
 class ServerEngine:
-    """An `Engine` for one store on a database server. Also implements `Fenced`."""
+    """An `Engine` for one store on a database server. Also implements `Fenced` and `HasSiblings`."""
 
     def __init__(
         self, dialect: Dialect, url: StorageURL, options: ServerOptions, *, create: bool = True
@@ -121,6 +122,7 @@ class ServerEngine:
         self._dialect = dialect
         self._url = url.text()
         self._store = options.store
+        self._location = url
         self._pid = os.getpid()
         self._in_use = RLock()
         self._closed = Event()
@@ -294,6 +296,28 @@ class ServerEngine:
                 self._statements.last_segment, {"log_": self._prefix + log}
             ).first()
         return None if row is None else (row[0], bytes(row[1]))
+
+    def siblings(self, suffix: bytes) -> Generator[tuple[str, ServerEngine, bytes]]:
+        from sqlalchemy import func, select
+
+        from mosaik.storage.backends.sql.schema import meta, stores
+
+        size = len(self._prefix)
+        ending = func.substr(meta.c.log, size + DIGEST_SIZE - len(suffix) + 1)
+        others = select(stores.c.number, stores.c.name).where(stores.c.name != self._store)
+        with self._translate_errors():
+            keys = self._connection.scalars(select(meta.c.log).where(ending == suffix)).all()
+            names = {row.number: row.name for row in self._connection.execute(others)}
+        for key in map(bytes, keys):
+            if name := names.get(int.from_bytes(key[:size])):
+                reader = copy.copy(self)  # It shares this session.
+                reader._prefix = key[:size]
+                query = {**self._location.query, "store": name}
+                yield (
+                    msgspec.structs.replace(self._location, query=query).text(),
+                    reader,
+                    key[size:],
+                )
 
     # -- writing ------------------------------------------------------------------------------------
 

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from mosaik import Network
+from mosaik import GroupKey, Network
 from mosaik.errors import ClusterLost, GroupTerminated, StorageLocked
 from mosaik.machines import Counter
 from mosaik.testing.storage.backend import PEER
-from tests.groups.fakes import KEY, fast
+from tests.groups.fakes import fast
 from tests.storage.support import entries, identity
 
 pytest.importorskip("sqlalchemy")
@@ -50,7 +50,7 @@ async def test_group_ends_when_its_server_loses_an_applied_entry(
     async with Network("test", data_dir=tmp_path) as network:
         # The last command must outlast the reopening of the store.
         config = fast(bootstrap_expect=1, forward_timeout=30.0)
-        stage = network.groups().with_key(KEY).with_consensus_config(config)
+        stage = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
         async with stage.with_state_machine(Counter()).with_log_storage(node.url).join() as group:
             await group.when().online()
             await group.execute(Counter.Increment(1))

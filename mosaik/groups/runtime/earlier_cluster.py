@@ -1,0 +1,71 @@
+"""The search for a cluster's data in the places that outlive a node's data directory.
+
+A node that has lost its data directory looks new. If all members have, no peer can tell it of their
+cluster, but a database server or a snapshot store still can. Each search returns the error with which
+`BootstrapGuard` refuses to bootstrap, or None. Neither keeps the node from joining a cluster.
+"""
+
+import asyncio
+import logging
+from functools import partial
+from shlex import quote
+from typing import Final
+
+from mosaik.errors import UnexpectedStore
+from mosaik.groups.bonds.bootstrap_guard import format_some
+from mosaik.groups.config import GroupConfig
+from mosaik.groups.runtime.log.open import OpenedLog
+from mosaik.primitives.ids import short
+from mosaik.storage.data_dir.manifest import without_secrets
+from mosaik.storage.snapshots.archive import SnapshotArchive
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds for which a snapshot store that does not answer delays a bootstrap.
+_LIST_TIMEOUT: Final = 10.0
+_ADVICE: Final = (
+    "If that cluster is running, check this node's bootstrap addresses. Otherwise start its nodes with "
+    "their data directories, which must persist. If those are lost,"
+)
+
+
+async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedStore | None:
+    """Look for commands with the group's key and machine in the database's other stores."""
+    if not opened.store.is_remote:
+        return None
+    logs = await opened.call(partial(opened.store.sibling_logs, config.family))
+    if not logs:
+        return None
+    stores = [f"{without_secrets(each.url)} (up to index {each.last_index})" for each in logs]
+    url = without_secrets(logs[0].url)
+    return UnexpectedStore(
+        "not bootstrapping a second cluster, because the database already holds this group's log in "
+        f"{format_some(stores)}. {_ADVICE} run `mosaik log backup {quote(url)} old.backup`, and then, "
+        "with one node's configured URL and an empty DIR, "
+        "`mosaik log restore old.backup URL --data-dir DIR --new-cluster`. To discard the data instead, "
+        f"run `mosaik log reset {quote(url)} --group {short(logs[0].group)}`, and likewise for any "
+        "other of these stores",
+        expected=url,
+        found="an empty log",
+    )
+
+
+async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> UnexpectedStore | None:
+    """Look for any node's snapshots of the group."""
+    url = archive.store.url
+    try:
+        async with asyncio.timeout(_LIST_TIMEOUT):
+            names = await archive.names_of_group()
+    except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+        log.warning(
+            "%s: cannot check %s for an earlier cluster's snapshots: %r", config, url, error
+        )
+        return None
+    if not names:
+        return None
+    return UnexpectedStore(
+        f"not bootstrapping a second cluster, because {url} already holds snapshots of this group: "
+        f"{format_some(names)}. {_ADVICE} restore a backup with `mosaik log restore --new-cluster`. To "
+        "start empty instead, move these snapshots away, or set [snapshots] url to another location",
+        found="an empty log",
+    )

@@ -1,0 +1,57 @@
+"""The logs that other nodes keep in the same database. They are read without opening their stores."""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple, Protocol, runtime_checkable
+
+from mosaik.errors import CorruptEntry, StorageMismatch
+from mosaik.primitives.encryption import Keys
+from mosaik.storage.engine import Engine
+from mosaik.storage.store.crash_recovery import last_stored_index, last_term
+from mosaik.storage.store.format.encrypted import EncryptedEngine
+from mosaik.storage.store.format.metadata import STORE_KEY, log_record, store_record
+
+#: A bootstrap writes the configuration and its outcome.
+_BOOTSTRAP_ENTRIES: Final = 2
+
+
+@runtime_checkable
+class HasSiblings(Protocol):
+    """The extra member of an `Engine` whose database also holds the stores of other nodes."""
+
+    def siblings(self, suffix: bytes) -> Iterator[tuple[str, Engine, bytes]]:
+        """Yield the URL, an engine and the key of each other store's log whose key ends in ``suffix``.
+
+        The engines are only for reading, and must not be closed.
+        """
+        ...
+
+
+class SiblingLog(NamedTuple):
+    """A log in another node's store, and where it ends. The term is 0 if the log is unreadable."""
+
+    term: int
+    last_index: int
+    url: str
+    group: bytes
+
+
+def sibling_logs(engine: HasSiblings, family: bytes, keys: Keys) -> list[SiblingLog]:
+    """Return the logs of a family of groups that may hold commands, the most up-to-date first."""
+    found = (_read(url, other, group, keys) for url, other, group in engine.siblings(family))
+    return sorted(filter(None, found), reverse=True)
+
+
+def _read(url: str, engine: Engine, group: bytes, keys: Keys) -> SiblingLog | None:
+    try:
+        owner = store_record.decode(engine.meta(STORE_KEY) or b"", url=url)
+        readable = EncryptedEngine(engine, keys, owner.peer, url) if owner.key_ids else engine
+        record = log_record.decode(readable.meta(group) or b"", url=url)
+    except (CorruptEntry, StorageMismatch):
+        # Each node may have its own encryption key. A segment begins with its last index in the clear.
+        segment = engine.last_segment(group)
+        last = int.from_bytes(segment[1][:8]) if segment else 0
+        return SiblingLog(0, last, url, group) if last > _BOOTSTRAP_ENTRIES else None
+    if not record.hard_state.first_command:
+        return None
+    last = max(last_stored_index(record, readable.last_segment(group)), record.last_pruned.index)
+    return SiblingLog(last_term(record), last, url, group)
