@@ -24,7 +24,7 @@ class DiscoveryConfig(msgspec.Struct, frozen=True, kw_only=True):
         dial_timeout: The timeout for connecting to a peer, and for `sync_with`.
         initial_backoff: The delay after the first failed dial of an address. It doubles with each
             failure.
-        max_backoff: The upper limit of that delay.
+        max_backoff: The upper limit of that delay. For a bootstrap address, it is at most 1.
 
     Raises:
         ConfigError: A value is out of range.

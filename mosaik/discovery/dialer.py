@@ -11,11 +11,15 @@ other:
   they are periodically dialled for a peer that is not in the catalog.
 
 Failed dials are retried with exponential backoff and jitter, so that nodes do not retry in
-lockstep.
+lockstep. A bootstrap address is retried about every second: a node that starts there with an empty disk
+may know no other address, and bootstraps a second cluster unless it is dialled within its
+``bootstrap_delay``. A host that vanishes leaves its links open for minutes, so the address is also
+retried once any dial of its last peer has failed.
 """
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
 from ipaddress import ip_address
@@ -35,6 +39,9 @@ from mosaik.transport.address import HostPort
 _STABLE_LINK_AGE: Final = 10.0
 #: Seconds of the loop's time that a dial is assumed to take. Anyone can make up peers to dial.
 _DIAL_COST: Final = 0.005
+#: The longest backoff of a bootstrap address, in seconds. With jitter, it is half of the default
+#: ``bootstrap_delay``.
+_MAX_BOOTSTRAP_BACKOFF: Final = 1.0
 
 log = logging.getLogger("mosaik.discovery")
 
@@ -71,7 +78,7 @@ class _Target(NamedTuple):
     """A peer or address to dial.
 
     One that ``is_required`` is dialled even if the node has enough neighbours. With ``unknown_only``,
-    the address is a host name, and only a peer missing from the catalog is accepted.
+    only a peer missing from the catalog is accepted.
     """
 
     key: _Key
@@ -112,6 +119,8 @@ class NeighbourDialer:
         self._bootstrap: Final = tuple(dict.fromkeys(bootstrap))
         self._hostnames: Final = {address for address in self._bootstrap if _is_hostname(address)}
         self._bootstrap_peers: dict[str, PeerId] = {}  # the last peer at each address
+        #: The bootstrap addresses whose last peer could not be dialled, until some node answers there.
+        self._suspect: set[str] = set()
         #: For each bootstrap address dialled so far, whether this node itself answered the last
         #: dial.
         self._is_own: dict[str, bool] = {}
@@ -144,6 +153,14 @@ class NeighbourDialer:
 
     def wake(self) -> None:
         self._wakeup.set()
+
+    def on_unreachable(self, peer: PeerId) -> None:
+        """Check whether another node has taken over the peer's bootstrap address, if it has one."""
+        for address, last in self._bootstrap_peers.items():
+            if last == peer and address not in self._suspect:
+                self._suspect.add(address)
+                self._not_before.pop(address, None)
+                self._wakeup.set()
 
     def link_lost(self, neighbour: GossipPeer) -> None:
         """Schedule a redial: soon if the link was stable, with a growing backoff if it was short-lived."""
@@ -197,6 +214,8 @@ class NeighbourDialer:
                 continue
             if self._bootstrap_peers.get(address) not in neighbours:
                 target = _Target(address, (address,))
+            elif address in self._suspect:
+                target = _Target(address, (address,), unknown_only=True)
             elif address in self._hostnames and not is_crowded:
                 target = _Target(f"others at {address}", (address,), unknown_only=True)
             else:
@@ -218,6 +237,7 @@ class NeighbourDialer:
             yield _Target(entry.peer, entry.addresses, entry.peer, is_required=False)
 
     async def _attempt(self, target: _Target) -> None:
+        started_at = self._loop.time()
         try:
             for address in target.addresses:
                 is_own = False
@@ -228,17 +248,23 @@ class NeighbourDialer:
                     # An own address is retried too, because a name may later resolve to other
                     # nodes.
                     is_own = error.cause is DialCause.SELF
+                    if target.unknown_only and error.cause is DialCause.WRONG_PEER:
+                        self._suspect.discard(address)
                 except Exception as error:  # noqa: BLE001 - every failure must back off
                     self._quiet.warning("dialling %r raised %r; will retry", address, error)
                 else:
                     if target.expect is None:
                         self._bootstrap_peers[address] = peer
+                        self._suspect.discard(address)
                     if not target.unknown_only:
                         return
                 finally:
                     if target.key in self._bootstrap:
                         self._is_own[address] = is_own
-            if target.unknown_only:
+            if target.key in self._bootstrap and not self._is_own[target.addresses[0]]:
+                # The time that the dial has waited for an answer counts as part of the pause.
+                self._back_off(target.key, started_at + _MAX_BOOTSTRAP_BACKOFF - self._loop.time())
+            elif target.unknown_only:
                 self._postpone(target.key, self._config.announce_interval)
             else:
                 self._back_off(target.key)
@@ -246,13 +272,13 @@ class NeighbourDialer:
             del self._dialling[target]
             self._wakeup.set()
 
-    def _back_off(self, key: _Key) -> None:
+    def _back_off(self, key: _Key, limit: float = math.inf) -> None:
         if len(self._backoffs) > 2 * self._config.max_peers:
             # Bound the memory used by transient peers. Live peers are merely redialled early.
             self._backoffs.clear()
             self._not_before.clear()
         fresh = Backoff(self._config.initial_backoff, self._config.max_backoff)
-        self._postpone(key, self._backoffs.setdefault(key, fresh).next())
+        self._postpone(key, min(limit, self._backoffs.setdefault(key, fresh).next()))
 
     def _postpone(self, key: _Key, seconds: float) -> None:
         self._not_before[key] = self._loop.time() + jittered(seconds)

@@ -361,6 +361,7 @@ class Discovery:
             )
         except DialError as error:
             if expect is not None:
+                self._dialer.on_unreachable(expect)
                 expected = self._table.tombstone(expect) is not None  # the peer departed
                 expected |= any(peer == expect for peer, _ in self._new_hints())  # it may be stale
             else:

@@ -14,6 +14,7 @@ import pytest_asyncio
 
 from mosaik import Consistency, GroupMismatch, GroupTerminated, Network
 from mosaik.config import Config
+from mosaik.discovery import DiscoveryConfig
 from mosaik.errors import DialCause, DialError, LinkClosed
 from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Observer
 from mosaik.groups.bonds.comparison import Comparisons
@@ -350,6 +351,33 @@ async def test_node_waits_for_unanswered_bootstrap_address_and_then_joins(
     assert not has_log(late)
     assert caplog.text.count(f"waiting for an answer from a bootstrap address ({address})") == 1
     nodes.hub.listening[address] = listener
+    await late.when().online()
+    assert await late.query(Counter.Value(), Consistency.STRONG) == 7
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("links_stay_open", [False, True])
+async def test_empty_node_at_the_only_bootstrap_address_is_found_before_it_bootstraps(
+    nodes: Nodes, links_stay_open: bool
+) -> None:
+    config = fast(bootstrap_delay=3, max_voters=1)
+    seed = await nodes.start()
+    address = seed.addresses[0]
+    # The general backoff is as long as after a long absence.
+    slow = DiscoveryConfig(initial_backoff=15)
+    group = nodes.join(await nodes.start(seed, discovery=slow), config)
+    await group.when().online()
+    await group.execute(Counter.Increment(7))
+    await nodes.join(seed, config).when().online()
+    if links_stay_open:
+        nodes.hub.isolate(seed.peer)
+        del nodes.hub.listening[address]
+    else:
+        await seed.close()
+    await leave_time(25)
+    empty = await nodes.start()
+    nodes.hub.listening[address] = nodes.hub.listening[empty.addresses[0]]
+    late = nodes.join(empty, config)
     await late.when().online()
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
