@@ -85,6 +85,22 @@ tests:
               summary: "a is still waiting to bootstrap or join"
               description: "Start the other nodes, and check their key, settings and bootstrap addresses."
 
+  - name: MosaikSplitCluster
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="split_cluster",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="split_cluster",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikSplitCluster
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: split_cluster, severity: critical}
+            exp_annotations:
+              summary: "a sees two clusters of one group"
+              description: "Each accepts writes that the other never sees. Stop the clients, and follow 'Split cluster' in the runbook."
+
   - name: MosaikQuorumAtRisk
     interval: 15s
     input_series:

@@ -48,6 +48,14 @@ groups:
           summary: "{{ $labels.instance }} is still waiting to bootstrap or join"
           description: "Start the other nodes, and check their key, settings and bootstrap addresses."
 
+      - alert: MosaikSplitCluster
+        expr: mosaik_problems{code="split_cluster"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} sees two clusters of one group"
+          description: "Each accepts writes that the other never sees. Stop the clients, and follow 'Split cluster' in the runbook."
+
       - alert: MosaikQuorumAtRisk
         expr: mosaik_problems{code="quorum_at_risk"} > 0
         for: 5m

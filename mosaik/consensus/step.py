@@ -134,6 +134,10 @@ class Consensus:
         """The size of the entries that only memory holds, because their write has not completed."""
         return self._core.log.unstable_bytes
 
+    def clusters_with_commands(self) -> dict[bytes, list[bytes]]:
+        """Return the connected nodes of each cluster that holds commands. Several mean a split."""
+        return merge.clusters_with_commands(self._core)
+
     def match_indices(self) -> dict[bytes, int]:
         """At the leader, return the match index of each peer that has replied in this term."""
         core = self._core

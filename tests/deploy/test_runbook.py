@@ -208,6 +208,27 @@ def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site
         assert before_backup <= load.counts()[0] <= after_backup + WRITERS < acknowledged
 
 
+def test_node_of_a_second_cluster_is_reported_and_rejoins(site: Site) -> None:
+    set_aside, start = blocks("Split cluster")
+    (back_up,) = blocks("Back up")
+    stop, restore, _ = blocks("Restore")
+    kept, _, stray = site.nodes
+    site.start(*site.nodes)
+    site.check(kept)
+    with site.load() as load:
+        backup = site.follow(stray, back_up).partition(":")[0]
+    acknowledged = load.counts()[-1]
+    site.follow(stray, stop)
+    site.follow(stray, restore, BACKUP=backup)
+    wait_for(lambda: "is split" in kept.attempt(["mosaik", "status"], {}, directory=DIRECTORY)[1])
+
+    site.follow(stray, set_aside)
+    site.follow(stray, start)
+    site.check(kept)
+    with site.load() as load:
+        assert load.counts()[0] == acknowledged
+
+
 def test_leaked_key_is_replaced_and_an_earlier_backup_is_restored(site: Site) -> None:
     begin, install, status, finish = blocks("A key has leaked")
     (back_up,) = blocks("Back up")

@@ -109,6 +109,21 @@ def report_unjoinable(core: Core, cluster_ids: list[bytes]) -> None:
         core.report(EventKind.DIVERGENT_CLUSTER, f"{names} both hold commands; joining neither")
 
 
+def clusters_with_commands(core: Core) -> dict[bytes, list[bytes]]:
+    """Group this node and its bonded peers by cluster id, omitting clusters that can still be merged."""
+    clusters: dict[bytes, list[bytes]] = {}
+    # Uncommitted commands count, because a replica without a leader never learns of their commit.
+    if core.command_status is not CommandStatus.NONE and not core.state_loss.cluster_lost:
+        clusters[core.cluster_id] = [core.me.peer]
+    for peer_id, peer in core.peers.items():
+        if peer.status is None or peer.status.lost:
+            continue
+        # A status may predate the first commit, of which a leader learns from `ClusterInfo`.
+        if peer.status.has_commands or peer.cluster_id in core.merge.divergent:
+            clusters.setdefault(peer.cluster_id, []).append(peer_id)
+    return clusters
+
+
 def should_abandon(core: Core, info: ClusterInfo) -> bool:
     """Return True if this cluster has no commands at all, and the other cluster takes precedence."""
     if core.is_fenced or core.command_status is not CommandStatus.NONE:

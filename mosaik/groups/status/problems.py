@@ -49,6 +49,12 @@ CATALOG: Final = {
         "This node's store was rolled back to an earlier state, so the node is quarantined.",
         _RESET,
     ),
+    "split_cluster": (
+        "critical",
+        "The group is split into clusters that hold different commands: {clusters}.",
+        "They cannot be merged. Stop the clients, back up each cluster, and choose one. Stop all nodes "
+        "of the others, run `mosaik log reset` on each, set bootstrap_expect, and start them again.",
+    ),
     "cluster_lost": (
         "critical",
         "A majority of the in-memory voters restarted and lost the log, so writes are disabled.",
@@ -215,6 +221,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem(blocker)
     elif running.port.log_io is not None and running.port.log_io.is_slow:
         yield problem("store_slow", seconds=slow_write_timeout(running.settings.election_timeout))
+    if clusters := _describe_split(running):
+        yield problem("split_cluster", clusters=clusters)
     if view.quarantined:
         yield problem("quarantined")
     if view.lost:
@@ -240,6 +248,16 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_stalled", seconds=STALL_TIMEOUT)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
+
+
+def _describe_split(running: RunningGroup) -> str:
+    core = running.port.core
+    clusters = core.clusters_with_commands() if core is not None else {}
+    names = [
+        f"{short(cluster)} (on {format_some(sorted(map(short, peers)))})"
+        for cluster, peers in sorted(clusters.items())
+    ]
+    return format_some(names) if len(names) > 1 else ""
 
 
 def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:

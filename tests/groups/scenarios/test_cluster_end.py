@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik.errors import ClusterLost, StoragePoisoned
 from mosaik.groups import Consistency, GroupKey
+from mosaik.groups.status.build import build_report
 from mosaik.machines import Counter
 from tests.groups.fakes import FakeStore, World, fast
 from tests.groups.runtime.log.test_storage_faults import Fault
@@ -47,6 +49,39 @@ async def test_two_clusters_with_commands_stay_separate(
     await until(lambda: "divergent cluster" in caplog.text, 10)
     for group in groups:
         assert (await group.execute(Counter.Increment(1))).result == 2
+    # The split is also reported if the peer's last status predates its first commit.
+    consensus = groups[0]._running.port.core
+    assert consensus is not None
+    (peer,) = consensus._core.peers.values()
+    assert peer.status is not None
+    peer.status = replace(peer.status, has_commands=False)
+    await until(lambda: len(consensus.clusters_with_commands()) == 2)
+    await close_all(groups)
+
+
+async def test_every_node_reports_a_split_until_one_cluster_is_gone(world: World) -> None:
+    nodes = [await world.node() for _ in range(4)]
+    peers = [node.peer for node in nodes]
+    world.hub.partition(peers[:2], peers[2:])
+    stores = {node: FakeStore() for node in nodes}
+    groups = [join(node, stores[node], fast(bootstrap_expect=2)) for node in nodes]
+
+    def reporting() -> int:
+        problems = [each for group in groups for each in build_report(group._running).problems]
+        return sum((each.code, each.severity) == ("split_cluster", "critical") for each in problems)
+
+    for group in groups:
+        await group.when().online()
+        await group.execute(Counter.Increment(1))
+    assert not reporting()
+    world.hub.heal()
+    await until(lambda: reporting() == 4)
+    # After a restart, the nodes bond before they know that their commands are committed.
+    await close_all(groups)
+    groups = [join(node, stores[node], fast(bootstrap_expect=2)) for node in nodes]
+    await until(lambda: reporting() == 4)
+    await close_all([groups.pop(), groups.pop()])
+    await until(lambda: not reporting())
     await close_all(groups)
 
 
