@@ -67,7 +67,7 @@ class Network:
             `Identity`. The caller remains responsible for closing an `Identity`.
         bootstrap: The `host:port` addresses of nodes to contact first.
         mdns: Also find the network's nodes by multicast DNS, on the interfaces that `listen` covers.
-            It needs the extra `mdns`.
+            It needs the extra `mdns`, and each group must set `bootstrap_expect`.
         listen: The `host:port` to listen on. Port 0 selects a free port. Defaults to `127.0.0.1:0`.
         advertise: The addresses that peers should dial, if they differ from `listen`.
         source: The local IP address for outgoing connections.

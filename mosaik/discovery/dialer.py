@@ -65,6 +65,7 @@ class BootstrapStatus(NamedTuple):
         is_dialling: The first dial of an address is in progress, or its catalog is still arriving.
         peers: The current neighbours that answered at a bootstrap address.
         is_searching: Answers to mDNS may still arrive, or a node that has answered is being dialled.
+        uses_mdns: The node also looks for peers by mDNS.
     """
 
     addresses: tuple[str, ...] = ()
@@ -72,6 +73,7 @@ class BootstrapStatus(NamedTuple):
     is_dialling: bool = False
     peers: frozenset[PeerId] = frozenset()
     is_searching: bool = False
+    uses_mdns: bool = False
 
 
 class _Target(NamedTuple):

@@ -139,7 +139,7 @@ class Discovery:
         if self._mdns is None:
             return status
         is_dialling = not all(self._dialer.has_failed(peer) for peer, _ in self._new_hints())
-        return status._replace(is_searching=self._mdns.is_waiting or is_dialling)
+        return status._replace(is_searching=self._mdns.is_waiting or is_dialling, uses_mdns=True)
 
     def events(self) -> Events:
         """Return an asynchronous iterator over the peer events that occur from now on."""

@@ -108,7 +108,8 @@ class Groups:
         Raises:
             ConfigError: The store is durable but the node's identity is not, or the network is
                 closed. Or the group is running on this node with another machine class, storage or
-                set of issuer keys, or another replica is using this machine instance.
+                set of issuer keys, or another replica is using this machine instance. Or the node uses mDNS,
+                and ``bootstrap_expect`` is not set.
             GroupError: The node cannot run another group.
         """
         if self._closed:
@@ -121,6 +122,7 @@ class Groups:
             running.release_dropped()
         if running is None or running.has_ended or running.closing:
             _require_unused(machine, running)
+            _require_bootstrap_expect(self._node, config.consensus)
             if running is None:
                 self._peering.require_room(len(self._active))
             after = running.task if running is not None else None
@@ -177,6 +179,16 @@ class Groups:
         await asyncio.gather(*(running.close() for running in list(self._active.values())))
         await self._acceptor.wait_closed()
         await self._clients.close()
+
+
+def _require_bootstrap_expect(node: HostNode, consensus: ConsensusConfig) -> None:
+    if consensus.bootstrap_expect or isinstance(consensus.leadership, Observer):
+        return
+    if node.bootstrap_status().uses_mdns:
+        raise ConfigError(
+            "mdns requires bootstrap_expect, because a node that hears no multicast would start a second "
+            "cluster; set it to the number of initial nodes, in ConsensusConfig or [consensus]"
+        )
 
 
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:

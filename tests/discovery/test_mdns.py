@@ -14,6 +14,7 @@ from mosaik.config import Config
 from mosaik.discovery import mdns
 from mosaik.discovery.mdns import MAX_HINTS, Mdns
 from mosaik.errors import ConfigError, DialError, NetworkError
+from mosaik.groups import Observer
 from mosaik.groups.bonds import bootstrap_guard
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Put
@@ -39,7 +40,7 @@ def name(monkeypatch: pytest.MonkeyPatch) -> str:
 
 def join(network: Network) -> Group[Any, Any, Any]:
     stage = network.groups().with_key(KEY).with_state_machine(KeyValue())
-    return stage.with_consensus_config(fast()).join()
+    return stage.with_consensus_config(fast(bootstrap_expect=1)).join()
 
 
 @pytest.mark.parametrize(
@@ -108,6 +109,14 @@ async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_
             await until(lambda: group.is_leader)
     finally:
         await stale.close()
+
+
+async def test_join_without_bootstrap_expect_is_refused_except_for_an_observer(name: str) -> None:
+    async with Network(name, mdns=True) as node:
+        stage = node.groups().with_key(KEY)
+        with pytest.raises(ConfigError, match="mdns requires bootstrap_expect"):
+            stage.join()
+        await stage.with_consensus_config(fast(leadership=Observer())).join().close()
 
 
 async def test_client_without_an_answer_names_mdns(
