@@ -226,6 +226,7 @@ class NeighbourDialer:
                 yield target
         for peer, addresses in self._absent_peers(is_crowded or self._budget.delay() > 0):
             if peer not in neighbours and peer not in busy:
+                busy.add(peer)
                 yield _Target(peer, addresses, peer)
         if not include_catalog:
             return

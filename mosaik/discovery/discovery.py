@@ -275,8 +275,11 @@ class Discovery:
     def _absent_peers(self, verified_only: bool) -> Iterable[tuple[PeerId, tuple[str, ...]]]:
         catalog, now = self.catalog(), self._now_ms()
         absent = dict(self._address_book.absent_peers(catalog, now, verified_only=verified_only))
-        for peer, addresses in () if verified_only else self._new_hints():
-            absent[peer] = tuple(dict.fromkeys((*addresses, *absent.get(peer, ()))))
+        for peer, addresses in self._mdns.hints.items() if self._mdns and not verified_only else ():
+            known = self._table.get(peer)
+            if known is None or self._dialer.has_failed(peer):  # Its entry may be out of date.
+                others = known.entry.addresses if known else absent.get(peer, ())
+                absent[peer] = tuple(dict.fromkeys((*addresses, *others)))
         return absent.items()
 
     def _new_hints(self) -> Iterator[tuple[PeerId, tuple[str, ...]]]:
@@ -375,13 +378,18 @@ class Discovery:
     def _announce_addresses(self) -> None:
         """Update this node's entry if its addresses have changed, which any new link can cause."""
         if (addresses := self._transport.addresses) != self.me().addresses:
+            if self._mdns is not None and set(addresses).isdisjoint(self.me().addresses):
+                # Links from a lost address stay open for minutes, and no neighbour is dialled.
+                self._gossip.drop_silent(0)
             self._revise(addresses=addresses)
 
     async def start(self) -> None:
         """Load the address book, then start dialling neighbours and renewing this node's entry."""
         await self._address_book.load()
         if self._mdns is not None:
-            await self._mdns.start(self._dialer.wake, self._secret.peer, self._transport.addresses)
+            await self._mdns.start(
+                self._dialer.wake, self._secret.peer, lambda: self.me().addresses
+            )
         self._tasks = [
             asyncio.create_task(self._address_book.save_periodically(), name="mosaik address book"),
             asyncio.create_task(self._dialer.run(), name="mosaik discovery dialler"),
@@ -420,7 +428,7 @@ class Discovery:
                 jitter = self._config.announce_jitter
                 spread = random.uniform(1 - jitter, 1 + jitter)  # noqa: S311 - not for security
                 announce_at = now + interval * spread
-                self._revise(addresses=self._transport.addresses)
+                self._revise()
                 self._gossip.drop_silent(3 * interval)
                 self._supersede_backoff /= 2
             self._announce_addresses()

@@ -126,14 +126,21 @@ def _is_assigned(host: _Ip) -> bool:
     return False
 
 
+def is_running(probe: socket.socket, interface: str) -> bool:
+    """Return True if a network interface exists, is up and has a carrier."""
+    with suppress(OSError):
+        reply = fcntl.ioctl(probe, _SIOCGIFFLAGS, _IFREQ.pack(interface.encode()))
+        return bool(struct.unpack_from("H", reply, 16)[0] & _IFF_RUNNING)
+    return False
+
+
 def _interfaces(probe: socket.socket) -> Iterator[_Ip]:
     """Yield the primary IPv4 address and the IPv6 addresses of each running interface."""
     running: set[str] = set()
     for _, name in socket.if_nameindex():
         request = _IFREQ.pack(name.encode())
         with suppress(OSError):  # the interface was removed, or has no IPv4 address
-            (flags,) = struct.unpack_from("H", fcntl.ioctl(probe, _SIOCGIFFLAGS, request), 16)
-            if flags & _IFF_RUNNING:
+            if is_running(probe, name):
                 running.add(name)
                 yield IPv4Address(fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24])
     with suppress(FileNotFoundError):  # IPv6 is turned off

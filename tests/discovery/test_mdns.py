@@ -97,7 +97,7 @@ async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_
     monkeypatch.setattr(mdns, "FIRST_ANSWERS", 1e6)
     monkeypatch.setattr(bootstrap_guard, "CLAIM_TIMEOUT", 1e6)
     stale = Mdns(Digest(name))
-    await stale.start(lambda: None, SecretKey.generate().peer, ["127.0.0.1:1"])
+    await stale.start(lambda: None, SecretKey.generate().peer, lambda: ["127.0.0.1:1"])
     try:
         async with Network(name, mdns=True) as node:
             group, search = join(node), node.discovery()._mdns
