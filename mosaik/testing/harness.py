@@ -8,6 +8,7 @@ from mosaik.errors import SCHEMA_REMEDY, ConfigError, Rejected, VersionNotInForc
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Returning, preview
 from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.machine_record import describe_changed_default, describe_changed_type
@@ -60,6 +61,7 @@ class MachineHarness(Generic[C, Q, R]):
         if not callable(factory):
             raise ConfigError(f"pass the class {type(factory).__name__}, not an instance of it")
         self._factory = factory
+        self._isolated = Isolation().run
         self.machine: Any = factory()
         self._twin = factory()
         self.machine.reset()
@@ -67,6 +69,10 @@ class MachineHarness(Generic[C, Q, R]):
         self._codec = CommandCodec(self.machine)
         self._decode = Codec[Any](self.machine.command_type).decode
         internals_of(self.machine).set_query_context(self._context)
+
+    def _apply(self, machine: Any, payload: bytes, context: ApplyContext) -> Any:
+        (result,) = machine.apply_batch([(self._decode(payload), context)])
+        return result
 
     def _context(self) -> ApplyContext:
         return ApplyContext(Cursor(1, self._index), self.time_ms, bytes(32), 0, self.version)
@@ -95,7 +101,7 @@ class MachineHarness(Generic[C, Q, R]):
             self._twin.restore(iter(list(self.machine.snapshot())))
         before = _state_of(self.machine)
         try:
-            (result,) = self.machine.apply_batch([(self._decode(payload), context)])
+            result = self._isolated(self._apply, self.machine, payload, context)
         except Exception as error:  # Application code may raise anything.
             error.add_note(
                 f"In a group, {preview(command)} would raise CommandFailed and make every node rebuild "
@@ -106,7 +112,7 @@ class MachineHarness(Generic[C, Q, R]):
             if isinstance(command, FireTimer):  # A refused command still uses up its timer.
                 before[_TIMERS] = _state_of(self.machine)[_TIMERS]
             self._require_unchanged(before, f"{preview(command)} raised {result!r}, but")
-        (other,) = self._twin.apply_batch([(self._decode(payload), context)])
+        other = self._isolated(self._apply, self._twin, payload, context)
         differing = _differing(_state_of(self.machine), _state_of(self._twin))
         if differing or digest_of(result) != digest_of(other):
             raise SnapshotDiffers(
@@ -131,7 +137,7 @@ class MachineHarness(Generic[C, Q, R]):
         self._require_in_force(query)
         before = _state_of(self.machine)
         try:
-            return self.machine.query(query)
+            return self._isolated(self.machine.query, query)
         finally:
             self._require_unchanged(before, f"{preview(query)} is a query, but")
 

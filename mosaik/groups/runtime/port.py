@@ -23,6 +23,7 @@ from mosaik.groups.runtime.activity import Activity
 from mosaik.groups.runtime.log.io import LogIO
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.groups.runtime.turns import Turns
+from mosaik.machines.isolation import Isolation
 from mosaik.primitives.ids import PeerId
 
 log = logging.getLogger("mosaik.groups")
@@ -49,6 +50,7 @@ class CorePort:
             the store is not open.
         settings: The consensus parameters in force.
         on_fatal: Ends the group.
+        isolation: The context for every call of the machine, fixed at the join.
         has_requests: False only if no command or query is queued or in flight.
         housekeeping_due: The loop time from which a turn includes housekeeping.
     """
@@ -67,6 +69,7 @@ class CorePort:
         self.config: Final = config
         self.name: Final = str(config)
         self.on_fatal: Final = on_fatal
+        self.isolation: Final = Isolation()
         self.bonds: Final = BondTable()
         self.activity: Final = Activity(config.group_id)
         self.publisher: Final = StatePublisher(self.activity, state, self.bonds)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
+from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
@@ -102,7 +103,7 @@ class _Script:
             command = self._codec.decode(encoded)
             name = f"the result of command {index}, {_repr.repr(command)},"
             context = ApplyContext(Cursor(1, index), _START_MS + 1000 * (index - 1), bytes(32))
-            (result,) = machine.apply_batch([(command, context)])
+            (result,) = Isolation().run(machine.apply_batch, [(command, context)])
             results[name] = _describe(name, result)
             _modify(result)
         return results
@@ -110,7 +111,7 @@ class _Script:
     def _observe(self, machine: _Machine, when: str) -> _Observations:
         values = {f"the attribute {name}{when}": part for name, part in parts_of(machine).items()}
         for query in self._queries:
-            values[f"the result of {query!r}{when}"] = machine.query(query)
+            values[f"the result of {query!r}{when}"] = Isolation().run(machine.query, query)
         return {name: _describe(name, value) for name, value in values.items()}
 
 

@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 import time_machine
 
+from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.testing.checks.digest import digest_of, parts_of
@@ -54,7 +55,7 @@ def _replay(factory: Factory, log: Log, clock: tuple[datetime, str]) -> dict[str
         decode = Codec[Any](machine.command_type).decode
         for payload, context in log:
             try:
-                result: Any = machine.apply_batch([(decode(payload), context)])
+                result: Any = Isolation().run(machine.apply_batch, [(decode(payload), context)])
             except Exception as error:  # noqa: BLE001 - it is compared like a result
                 result = type(error)
             digests[f"the result of log entry {context.cursor.index}"] = digest_of(result)

@@ -44,6 +44,7 @@ from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.calls import preview, text_of
 from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.machines.values.shapes import ATOMS
@@ -146,13 +147,15 @@ class Applier:
         on_applied: Callable[[int, int, Sequence[Any]], None],
         guard: Callable[[Callable[[], None]], None],
         counts: CommandCounts | None = None,
+        isolation: Isolation | None = None,
     ) -> None:
+        self.isolation: Final = isolation or Isolation()
         self._counts = counts or CommandCounts()
         self._machine = machine
         self._group = group
         self.code: Final = MachineCode(machine)
         self.sessions: Final = SessionTable(machine)
-        self._executor = _Executor(machine, group, self.code, self.sessions)
+        self._executor = _Executor(machine, group, self.code, self.sessions, self.isolation)
         self._on_applied = on_applied
         self._guard = guard
         self._loop = asyncio.get_running_loop()
@@ -246,7 +249,7 @@ class Applier:
         self.rewind()
         self.is_suspended = False
         with self._calling("reset", 0):
-            self._machine.reset()
+            self.isolation.run(self._machine.reset)
 
     @contextmanager
     def _calling(self, method: str, index: int) -> Generator[None]:
@@ -402,11 +405,11 @@ class Applier:
         origin = (entry.time_ms + 1) * 1000 if index > 1 or configuration.volatile else 0
         fields = entry.cursor, entry.time_ms, self._group, entry.checksum, self.version
         with self._calling("on_new_cluster", entry.index):
-            self._machine.on_new_cluster(ApplyContext(*fields), origin)
+            self.isolation.run(self._machine.on_new_cluster, ApplyContext(*fields), origin)
 
     def _activate(self, record: MachineRecord, index: int) -> None:
         self.code.require(record, f"in the log at index {index}")
-        self.code.migrate(self.version, record.version, index)
+        self.isolation.run(self.code.migrate, self.version, record.version, index)
         if record.version > self.version:
             message = "%s: machine version %d is in force from index %d"
             log.info(message, type(self._machine).__name__, record.version, index)
@@ -420,8 +423,14 @@ class _Executor:
     """
 
     def __init__(
-        self, machine: AnyMachine, group: bytes, code: MachineCode, sessions: SessionTable
+        self,
+        machine: AnyMachine,
+        group: bytes,
+        code: MachineCode,
+        sessions: SessionTable,
+        isolation: Isolation | None = None,
     ) -> None:
+        self._isolated = (isolation or Isolation()).run
         self._machine = machine
         self._group = group
         self._code = code
@@ -504,7 +513,8 @@ class _Executor:
         """Call the machine. ``encoded`` receives each result but the atoms, before it can be modified."""
         if self._void is not None:
             return [self._fail(commands[0], entries.times_ms[0], self._void, encoded)]
-        decoded, at = self._decode(entries.first, commands), entries.first - self._first
+        decoded = self._isolated(self._decode, entries.first, commands)  # It runs validators.
+        at = entries.first - self._first
         self.commands[at : at + len(decoded)] = decoded
         if self._version < self._code.version:
             # No correct member proposes a command that is too new. Every replica skips it.
@@ -583,7 +593,7 @@ class _Executor:
             contexts = self._contexts(entries.part(len(results), len(commands)))
             for command, context in zip(commands[len(results) :], contexts, strict=False):
                 try:
-                    result = apply(command, context)
+                    result = self._isolated(apply, command, context)
                 except Rejected as rejection:
                     result = detach(rejection)
                 if encoded is not None and type(result) not in ATOMS:
@@ -601,7 +611,7 @@ class _Executor:
 
     def _apply_many(self, work: list[tuple[Any, ApplyContext]]) -> list[Any]:
         try:
-            results = list(self._machine.apply_batch(work))
+            results = self._isolated(lambda: list(self._machine.apply_batch(work)))
             if len(results) != len(work):
                 raise ValueError(
                     f"apply_batch returned {len(results)} results for {len(work)} commands"

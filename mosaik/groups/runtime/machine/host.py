@@ -160,7 +160,12 @@ class MachineHost:
         self._publisher = port.publisher
         self.machine: Final = machine
         self.applier: Final = Applier(
-            machine, port.config.group_id, self._on_applied, port.guarded, port.activity.commands
+            machine,
+            port.config.group_id,
+            self._on_applied,
+            port.guarded,
+            port.activity.commands,
+            port.isolation,
         )
         self.failures: Final = Failures(port, machine, self.applier)
         self.applier.on_raised = self._on_raised

@@ -17,6 +17,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator
 from contextlib import aclosing, contextmanager
+from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +25,7 @@ from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
+from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import Hasher
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
@@ -66,26 +68,28 @@ class Capture:
         machine: AnyMachine,
         sessions: list[SessionState],
         new_hasher: Callable[[], Hasher | None] = lambda: None,
+        isolation: Isolation | None = None,
     ) -> None:
+        self._isolated = (isolation or Isolation()).run
         self._machine = machine
         self._sessions = sessions
         self.size = 0
         self.digest: bytes | None = None
         with _translate(self._error):
             self._hasher = new_hasher()
-            chunks: Any = machine.snapshot()
+            chunks: Any = self._isolated(machine.snapshot)
             if isinstance(chunks, bytes):
                 raise TypeError("it returned bytes instead of chunks; yield the bytes")
             self._rest: Iterator[bytes] = iter(chunks)
-            self._first = list(islice(self._rest, 1))
+            self._first = self._isolated(lambda: list(islice(self._rest, 1)))
 
     def _error(self, what: str) -> SnapshotUnavailable:
         return SnapshotUnavailable(f"{type(self._machine).__name__}.snapshot() raised {what}")
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
         """Yield the snapshot's chunks, which are encoded on a worker thread."""
-        chunks = self._encode()
-        while batch := await run_to_completion(run_in_thread(lambda: self._next_batch(chunks))):
+        next_batch = partial(self._next_batch, self._encode())
+        while batch := await run_to_completion(run_in_thread(lambda: self._isolated(next_batch))):
             for chunk in batch:
                 yield chunk
 
@@ -179,9 +183,15 @@ async def read_sessions(
     return (await _read(machine, archive, snapshot, lambda _: None)).sessions
 
 
-async def restore(machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef) -> Restored:
+async def restore(
+    machine: AnyMachine,
+    archive: SnapshotArchive,
+    snapshot: SnapshotRef,
+    isolation: Isolation | None = None,
+) -> Restored:
     """Restore a machine from a verified snapshot. After an error, its state is undefined."""
-    return await _read(machine, archive, snapshot, machine.restore)
+    run = (isolation or Isolation()).run
+    return await _read(machine, archive, snapshot, lambda chunks: run(machine.restore, chunks))
 
 
 async def _read(

@@ -477,7 +477,7 @@ class SnapshotManager:
             last, applied_bytes = applier.last_id, applier.applied_bytes
             metadata = applier.metadata(self._view().cluster_id)
             capture = contents.Capture(
-                self._machine, applier.sessions.export(), self.digests.hasher
+                self._machine, applier.sessions.export(), self.digests.hasher, self._port.isolation
             )
             self._has_captured = True
             with closing(capture):
@@ -646,7 +646,9 @@ class SnapshotManager:
         self._applier.code.require(snapshot.metadata.machine, where)
         try:
             await inventory.archive.verify(snapshot)
-            restored = await contents.restore(self._machine, inventory.archive, snapshot)
+            restored = await contents.restore(
+                self._machine, inventory.archive, snapshot, self._port.isolation
+            )
         except (InvalidSnapshot, SnapshotUnavailable) as error:
             self.report_invalid(snapshot, error)
             return error

@@ -56,6 +56,7 @@ async def replay(
         on_applied,
         lambda work: port.guarded(lambda: guard(work)),
         port.activity.commands,
+        port.isolation,
     )
     start(applier)
     if applier.applied < known.start:  # The newest snapshot was unusable.

@@ -58,7 +58,7 @@ class VersionGate:
         in_force, code = self._applier.version, self._code
         if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
             raise refusal
-        return self._machine.query(query)
+        return self._applier.isolation.run(self._machine.query, query)
 
     def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:
         """Return the error for the first command that is newer than the applied version, or None."""

@@ -1,0 +1,61 @@
+"""A machine sees neither its caller's context nor that of an earlier command."""
+
+import decimal
+from contextvars import ContextVar
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+
+from mosaik import CommandFailed, Consistency, Machine, command, query
+from mosaik.testing import MachineHarness
+from tests.groups.runtime.snapshots.harness import running
+
+UNIT = ContextVar("unit", default="kg")
+
+
+def third() -> str:
+    """Return a text that depends on the context, and then change the context."""
+    text = f"{Decimal(1) / 3} {UNIT.get()}"
+    decimal.getcontext().prec = 1
+    UNIT.set("oz")
+    return text
+
+
+class Shares(Machine, name="shares"):
+    shares: tuple[str, ...] = ()
+
+    @command
+    def split(self) -> None:
+        self.shares += (third(),)
+
+    @command
+    def fail(self) -> None:
+        raise ValueError
+
+    @query
+    def distinct(self) -> set[str]:
+        return {*self.shares, third()}
+
+
+async def test_commands_replays_and_queries_run_in_context_of_join(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with decimal.localcontext(prec=2):
+        monkeypatch.setattr(decimal.DefaultContext, "prec", 4)
+        async with running(tmp_path, Shares()) as group:
+            monkeypatch.undo()
+            UNIT.set("lb")
+            await group.execute_many([Shares.split()] * 3)
+            assert await group.query(Shares.distinct(), Consistency.WEAK) == {"0.3333 kg"}
+            with pytest.raises(CommandFailed):
+                await group.execute(Shares.fail())
+            assert await group.query(Shares.distinct()) == {"0.3333 kg"}
+        assert third() == "0.33 lb"
+
+
+def test_harness_isolates_like_group() -> None:
+    harness = MachineHarness(Shares)
+    with decimal.localcontext(prec=2):
+        harness.execute(Shares.split())
+        assert harness.query(Shares.distinct()) == {f"0.{'3' * 28} kg"}
