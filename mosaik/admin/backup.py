@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mosaik.admin.copy import require_finished
+from mosaik.admin.copy import require_finished, warn_if_fenced
 from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
 from mosaik.errors import ConfigError, CorruptEntry
@@ -74,6 +74,8 @@ def back_up_store(
         if not headers:
             raise ConfigError(f"{redacted} holds no logs")
         require_finished(headers, redacted)
+        for header in headers:
+            warn_if_fenced(header)
         peer = headers[0].identity.peer
         path = backup_path(target, peer)
         backup_header = BackupHeader.now(redacted, peer, hot=False)

@@ -99,6 +99,15 @@ def require_new_target(store: Store) -> None:
         )
 
 
+def warn_if_fenced(header: LogHeader) -> None:
+    """Warn if the snapshot of this log may hold a wrong state."""
+    if index := header.hard_state.fenced:
+        warn(
+            f"the log of group {short(header.identity.group)} is that of a fenced member, whose state "
+            f"differed from the majority's at index {index}. Only a restore with --new-cluster serves it"
+        )
+
+
 def begin_log(store: Store, header: LogHeader) -> GroupLog[Any]:
     """Create an empty, quarantined log for the replica in ``header``, or reset one that was begun earlier."""
     log = store.log(header.identity)

@@ -54,6 +54,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
         suspect: The first and last index of a corrupt tail beyond the watermark.
         quarantined: Whether the replica is barred from voting and replication, because a copy or restore
             did not finish or its disk was rolled back.
+        fenced: The index at which the replica's state differed from the majority's, or 0.
         corruption: The corruption that is visible without reading every entry; empty if there is none.
     """
 
@@ -73,6 +74,7 @@ class StoredLogReport(msgspec.Struct, frozen=True, kw_only=True):
     entries: int = 0
     suspect: tuple[int, int] | None = None
     quarantined: bool = False
+    fenced: int = 0
     corruption: str = ""
 
 
@@ -148,6 +150,7 @@ def _log_report(
         entries=log.last_id.index - log.last_pruned.index,
         suspect=(log.suspect.start, log.suspect.end) if log.suspect else None,
         quarantined=hard_state.quarantine,
+        fenced=hard_state.fenced,
         corruption=_visible_corruption(inspected),
     )
 

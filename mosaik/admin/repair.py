@@ -99,6 +99,7 @@ class _LogRepair:
         self._files = search_snapshots(url, snapshots, log, engine.keys)
         self._snapshot_problem = self._files.check(log)
         self._taken = 0
+        self._is_fenced = bool(log.hard_state.fenced)
 
     @property
     def result(self) -> RepairResult:
@@ -138,7 +139,7 @@ class _LogRepair:
         offers = [
             (ref, other)
             for other in logs
-            if other._group == self._group
+            if other._group == self._group and (other is self or not other._is_fenced)
             for ref in other._snapshots
             if ref.metadata.cluster_id == log.hard_state.cluster_id
             and (ref == log.snapshot or has_entry(log, ref.last_included))

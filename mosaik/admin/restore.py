@@ -39,6 +39,7 @@ from mosaik.admin.copy import (
     begin_log,
     complete_log,
     require_new_target,
+    warn_if_fenced,
     warn_if_incomplete,
 )
 from mosaik.admin.inspect import select_groups
@@ -108,6 +109,7 @@ def as_new_replica(header: LogHeader, peer: bytes, replaces: bytes = b"") -> Log
         bootstrapped=old.bootstrapped,
         first_command=old.first_command,
         abandon=old.abandon,
+        fenced=old.fenced,
         abandoned=old.abandoned,
         acked_positions=tuple(
             (replica, seen) for replica, seen in old.acked_positions if replica.peer != peer
@@ -153,6 +155,7 @@ def force_new_cluster(
         cluster_id=bytes(cluster_id),
         configs=(*hard_state.configs[-1:], entry.index),
         acked_positions=(),
+        fenced=0,
     )
     last_id = LogId(entry.term, entry.index, entry.checksum)
     return msgspec.structs.replace(header, hard_state=hard_state, last_id=last_id), entry
@@ -199,6 +202,7 @@ def restore_log(
     restored = as_new_replica(header, peer, replaces)
     if new_cluster:
         force_new_cluster(restored, 0)  # a dry run, to fail before anything is written
+    warn_if_fenced(header)
     log = begin_log(store, restored)
     if restored.count:
         for run in read_runs(backup, header):

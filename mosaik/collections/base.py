@@ -7,8 +7,9 @@ from typing import Any, Final, Generic, Required, Self, TypedDict, TypeVar, cast
 
 from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.collections.replica.machine import CollectionMachine, Contents, Write
-from mosaik.errors import ClusterLost, ConfigError
+from mosaik.errors import ClusterLost, ConfigError, QueryOffline
 from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, SnapshotPolicy
+from mosaik.groups.runtime.state import FENCED
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
 from mosaik.storage.protocol import Storage
@@ -145,7 +146,15 @@ class Collection(Generic[S]):
         machine = CollectionMachine(signature, create)
         self.group: Final = _join(network, name, options, machine, self._is_writer)
         # If the collection was already open on this node, the group runs the earlier machine.
-        self._machine = cast("CollectionMachine[S]", self.group._running.machine)  # pyright: ignore[reportPrivateUsage]
+        running = self.group._running  # pyright: ignore[reportPrivateUsage]
+        self._machine = cast("CollectionMachine[S]", running.machine)
+        self._fenced = running.state.fenced
+
+    @property
+    def _contents(self) -> S:
+        if self._fenced.value:
+            raise QueryOffline(f"{self.name!r} cannot be read: {FENCED}")
+        return self._machine.visible
 
     @property
     def version(self) -> int:
@@ -154,7 +163,7 @@ class Collection(Generic[S]):
         Replicas with equal versions have equal contents. Versions are not consecutive. A restored,
         forced or volatile cluster starts them above those of its predecessors.
         """
-        return self._machine.visible.version
+        return self._contents.version
 
     def when(self) -> CollectionWhen:
         """Return the conditions that can be awaited, as in ``await users.when().online()``."""
@@ -191,9 +200,11 @@ class Collection(Generic[S]):
         await self.close()
 
     def __len__(self) -> int:
-        return len(self._machine.visible)
+        return len(self._contents)
 
     def __repr__(self) -> str:
+        if self._fenced.value:
+            return f"<{type(self).__name__} {self.name!r} fenced>"
         return f"<{type(self).__name__} {self.name!r} len={len(self)} version={self.version}>"
 
 

@@ -29,7 +29,7 @@ class CellReader(Collection[Table], Generic[T]):
 
     def get(self) -> T | None:
         """Return the value, or None if there is none."""
-        return self._values.decode_optional(self._machine.visible.items.get(_KEY))
+        return self._values.decode_optional(self._contents.items.get(_KEY))
 
     async def wait(self) -> T:
         """Wait until this replica has a value, and return it.
@@ -39,7 +39,7 @@ class CellReader(Collection[Table], Generic[T]):
         """
         while not self:
             await self.when().updated()
-        return self._values.decode(self._machine.visible.items[_KEY])
+        return self._values.decode(self._contents.items[_KEY])
 
 
 class Cell(CellReader[T]):

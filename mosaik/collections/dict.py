@@ -34,19 +34,19 @@ class DictReader(Collection[Table], Mapping[K, V], Generic[K, V]):
         super().__init__(network, name, options, Table, self._keys.shape, self._values.shape)
 
     def __getitem__(self, key: K) -> V:
-        value = self._machine.visible.items.get(self._keys.probe(key))
+        value = self._contents.items.get(self._keys.probe(key))
         if value is None:
             raise KeyError(key)
         return self._values.decode(value)
 
     def __contains__(self, key: object) -> bool:
-        return self._keys.probe(key) in self._machine.visible.items
+        return self._keys.probe(key) in self._contents.items
 
     def __iter__(self) -> Iterator[K]:
-        return (self._keys.decode(key) for key, _ in self._machine.visible.frozen_rows())
+        return (self._keys.decode(key) for key, _ in self._contents.frozen_rows())
 
     def _iter_values(self) -> Iterator[V]:
-        return (self._values.decode(value) for _, value in self._machine.visible.frozen_rows())
+        return (self._values.decode(value) for _, value in self._contents.frozen_rows())
 
     def values(self) -> ValuesView[V]:
         """Return a view of the values. Writes do not affect an iteration that has begun."""

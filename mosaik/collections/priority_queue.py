@@ -59,10 +59,10 @@ class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
     @property
     def capacity(self) -> int | None:
         """The largest number of entries, or None if there is no limit."""
-        return self._machine.visible.capacity
+        return self._contents.capacity
 
     def __contains__(self, key: object) -> bool:
-        return self._keys.probe(key) in self._machine.visible.rows
+        return self._keys.probe(key) in self._contents.rows
 
     def __getitem__(self, key: K) -> V:
         entry = self.entry(key)
@@ -72,7 +72,7 @@ class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
 
     def entry(self, key: K) -> QueueEntry[P, K, V] | None:
         """Return the entry of a key, or None if it is absent."""
-        return self._decode_optional(self._machine.visible.find(self._keys.probe(key)))
+        return self._decode_optional(self._contents.find(self._keys.probe(key)))
 
     def get(self, key: K) -> V | None:
         """Return the value of a key, or None if it is absent."""
@@ -81,17 +81,17 @@ class PriorityQueueReader(Collection[queue.Queue], Generic[P, K, V]):
 
     def get_min(self) -> QueueEntry[P, K, V] | None:
         """Return the oldest entry of the lowest priority, or None if the queue is empty."""
-        return self._decode_optional(self._machine.visible.end(highest=False))
+        return self._decode_optional(self._contents.end(highest=False))
 
     def get_max(self) -> QueueEntry[P, K, V] | None:
         """Return the oldest entry of the highest priority, or None if the queue is empty."""
-        return self._decode_optional(self._machine.visible.end(highest=True))
+        return self._decode_optional(self._contents.end(highest=True))
 
     def __iter__(self) -> Iterator[QueueEntry[P, K, V]]:
-        return (self._decode(item) for _, item in self._machine.visible.frozen_rows())
+        return (self._decode(item) for _, item in self._contents.frozen_rows())
 
     def __reversed__(self) -> Iterator[QueueEntry[P, K, V]]:
-        return (self._decode(item) for _, _, item in list(reversed(self._machine.visible.order)))
+        return (self._decode(item) for _, _, item in list(reversed(self._contents.order)))
 
     def _decode(self, item: queue.Item) -> QueueEntry[P, K, V]:
         priority, key, value = item

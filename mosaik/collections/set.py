@@ -34,10 +34,10 @@ class SetReader(Collection[Table], AbstractSet[T], Generic[T]):
         super().__init__(network, name, options, Table, self._values.shape)
 
     def __contains__(self, value: object) -> bool:
-        return self._values.probe(value) in self._machine.visible.items
+        return self._values.probe(value) in self._contents.items
 
     def __iter__(self) -> Iterator[T]:
-        return (self._values.decode(value) for value, _ in self._machine.visible.frozen_rows())
+        return (self._values.decode(value) for value, _ in self._contents.frozen_rows())
 
     @classmethod
     def _from_iterable(cls, it: Iterable[U]) -> set[U]:

@@ -40,7 +40,7 @@ class VecReader(Collection[Vector], Sequence[T], Generic[T]):
     @overload
     def __getitem__(self, index: slice) -> list[T]: ...
     def __getitem__(self, index: int | slice) -> T | list[T]:
-        vector = self._machine.visible
+        vector = self._contents
         if isinstance(index, slice):
             return list(map(self._values.decode, list(vector.items)[index]))
         if not vector.has_index(index):
@@ -49,14 +49,14 @@ class VecReader(Collection[Vector], Sequence[T], Generic[T]):
 
     def get(self, index: int) -> T | None:
         """Return the value at an index, or None if there is none. 0 is the front and -1 the back."""
-        return self[index] if self._machine.visible.has_index(index) else None
+        return self[index] if self._contents.has_index(index) else None
 
     def __contains__(self, value: object) -> bool:
-        return self._values.probe(value) in self._machine.visible.items
+        return self._values.probe(value) in self._contents.items
 
     def index(self, value: Any, start: int = 0, stop: int | None = None) -> int:
         """Return the first index of a value, like `list.index`. Raise `ValueError` if it is absent."""
-        items = self._machine.visible.items
+        items = self._contents.items
         try:
             return items.index(
                 self._values.probe(value), start, len(items) if stop is None else stop
@@ -66,13 +66,13 @@ class VecReader(Collection[Vector], Sequence[T], Generic[T]):
 
     def count(self, value: Any) -> int:
         """Return the number of occurrences of a value."""
-        return self._machine.visible.items.count(self._values.probe(value))
+        return self._contents.items.count(self._values.probe(value))
 
     def __iter__(self) -> Iterator[T]:
-        return map(self._values.decode, self._machine.visible.frozen_rows())
+        return map(self._values.decode, self._contents.frozen_rows())
 
     def __reversed__(self) -> Iterator[T]:
-        return map(self._values.decode, list(reversed(self._machine.visible.items)))
+        return map(self._values.decode, list(reversed(self._contents.items)))
 
 
 class Vec(VecReader[T]):

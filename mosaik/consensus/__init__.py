@@ -36,6 +36,7 @@ from mosaik.consensus.inputs import Leave as Leave
 from mosaik.consensus.inputs import Persisted as Persisted
 from mosaik.consensus.inputs import ReadRequest as ReadRequest
 from mosaik.consensus.inputs import Received as Received
+from mosaik.consensus.inputs import RecordFence as RecordFence
 from mosaik.consensus.inputs import RecoveredState as RecoveredState
 from mosaik.consensus.inputs import Resumed as Resumed
 from mosaik.consensus.inputs import SnapshotReceived as SnapshotReceived

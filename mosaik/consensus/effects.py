@@ -151,6 +151,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             applied less must be restored from `snapshot`.
         timeouts: The timeouts in force; None if they are the declared ones.
         suspect_index: The last index of the suspect tail; 0 if there is none.
+        fenced: See `HardState.fenced`.
     """
 
     term: int
@@ -174,6 +175,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     pruned_index: int = 0
     timeouts: Timeouts | None = None
     suspect_index: int = 0
+    fenced: int = 0
 
 
 class Effects(msgspec.Struct, kw_only=True):

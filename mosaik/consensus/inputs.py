@@ -204,6 +204,13 @@ class BootstrapGate(msgspec.Struct, frozen=True):
     record: bytes = b""
 
 
+class RecordFence(msgspec.Struct, frozen=True):
+    """A request to set `HardState.fenced`, unless the replica has left that cluster. Raft ignores it."""
+
+    cluster_id: bytes
+    index: int
+
+
 #: The inputs after which a step always runs its timers; see `mosaik.consensus.steady`.
 OccasionalInput = (
     WriteRefused
@@ -218,5 +225,6 @@ OccasionalInput = (
     | Leave
     | ChangeSettings
     | BootstrapGate
+    | RecordFence
 )
 Input = Received | Submit | Persisted | ReadRequest | OccasionalInput

@@ -42,6 +42,7 @@ from mosaik.consensus.inputs import (
     Persisted,
     ReadRequest,
     Received,
+    RecordFence,
     RecoveredState,
     Resumed,
     SnapshotReceived,
@@ -275,6 +276,7 @@ def _build_view(core: Core) -> View:
         pruned_index=core.log.stable_pruned,
         timeouts=core.timeouts,
         suspect_index=core.suspect,
+        fenced=core.fenced,
     )
 
 
@@ -328,6 +330,8 @@ def _handle_occasional(core: Core, item: OccasionalInput) -> None:
             snapshot.on_compact(core, item)
         case SnapshotReceived():
             snapshot.on_received(core, item.snapshot)
+        case RecordFence():
+            core.record_fence(item.cluster_id, item.index)
         case BootstrapGate():
             bootstrap.on_gate(core, item)
         case _:

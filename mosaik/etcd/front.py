@@ -17,6 +17,7 @@ from mosaik.etcd.status import Code, Status, no_leader, stopped
 from mosaik.etcd.store import Store
 from mosaik.etcd.watch import Hub, WatchStream
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.status.roster import Roster
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.access import Caller
@@ -24,6 +25,7 @@ from mosaik.primitives.ids import Digest
 
 #: Seconds for which a call waits for the group to start.
 START_TIMEOUT: Final = 5.0
+_FENCED: Final = f"serves nothing: {FENCED}"
 #: Seconds between the checks for a group, while there is none.
 _POLL_INTERVAL: Final = 0.05
 
@@ -74,7 +76,8 @@ class Front:
         while True:
             if (running := self._find_group()) is not None:
                 with suppress(GroupTerminated):
-                    await self._serve_group(running)
+                    serving = [self._serve_group(running), self._until_fenced(running)]
+                    await run_together(serving, until="FIRST_COMPLETED")
                 running = None
             await asyncio.sleep(_POLL_INTERVAL)
 
@@ -89,11 +92,18 @@ class Front:
             several = "runs several KeyValue groups; name one with [etcd] group"
             self._reason = several if found else "has not joined the KeyValue group to serve"
             return None
+        if found[0].state.fenced.value:
+            self._reason = _FENCED
+            return None
         self.group_id, self._reason = (
             found[0].config.group_id,
             "has not caught up with a leader yet",
         )
         return found[0]
+
+    async def _until_fenced(self, running: RunningGroup) -> None:
+        await running.state.fenced.until(bool)
+        self._reason = _FENCED
 
     async def _serve_group(self, running: RunningGroup) -> None:
         # Before that, the node may be replaying its log, and would show revisions that are long past.
@@ -125,7 +135,7 @@ class Front:
 
     async def serve(self, call: Call) -> None:
         """Serve one call."""
-        if self._served is None:
+        if self._served is None and self._reason != _FENCED:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._is_serving.wait(), START_TIMEOUT)
         if self._served is None:

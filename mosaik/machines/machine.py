@@ -259,6 +259,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             definition.describe_types,
             self.__events.history,
             schedule=self.__timers,
+            state_layout=definition.state.layout,
             set_query_context=partial(vars(self).__setitem__, "_Machine__query_context"),
         )
 

@@ -147,6 +147,8 @@ class Internals(NamedTuple):
             not make, although its role allows that kind of request. It does not read the state.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
             cannot be rejected and return a number. It returns their results.
+        state_layout: Describes what the bytes of a snapshot depend on, besides the state and the
+            version. Members compare their digests only if it is equal.
     """
 
     required_version: Callable[[Any], int]
@@ -160,6 +162,7 @@ class Internals(NamedTuple):
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
     authorize: Callable[[Caller, object], None] = _refuse_prefixes
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
+    state_layout: Callable[[], str] = str
 
 
 @lru_cache(maxsize=256)
@@ -355,7 +358,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
         """Return a new hasher with which members compare their states, or None. Optional.
 
         mosaik passes it the chunks of one `snapshot`, in order and on a worker thread. Members
-        compare the digests of snapshots at the same log index, and report a difference as an error.
+        compare the digests of snapshots at the same log index. One that differs from a majority of
+        the voters stops serving, so raise `version` whenever `snapshot` starts to write other bytes.
 
         Return `hashlib.sha256()` if equal states always produce the same bytes: in every process,
         and whether or not the state was restored from a snapshot. A `set` does not, because its

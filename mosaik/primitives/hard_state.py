@@ -93,6 +93,8 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
             votes or acknowledges entries.
         acked_positions: The highest term and match index seen from each replica, to detect
             rollbacks.
+        fenced: The index at which the replica's state differed from that of a majority of the
+            voters, or 0. The replica still votes, but serves no state.
     """
 
     term: int = 0
@@ -108,6 +110,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     abandoned: tuple[tuple[bytes, bytes], ...] = ()
     quarantine: bool = False
     acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
+    fenced: int = 0
 
 
 class WriteBatch(msgspec.Struct, Generic[C], frozen=True):

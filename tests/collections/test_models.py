@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from mosaik import Applied, Network, SnapshotPolicy
 from mosaik.collections import base
 from mosaik.errors import Rejected
+from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
@@ -59,7 +60,7 @@ class DirectGroup:
 
     def join(self, *arguments: Any) -> DirectGroup:
         self.machine: StateMachine[Any, Any, Any] = arguments[3]
-        self._running = SimpleNamespace(machine=self.machine)
+        self._running = SimpleNamespace(machine=self.machine, state=GroupState())
         self.commands = Codec[Any](self.machine.command_type)
         self.results = Codec[Any](self.machine.result_type)
         return self

@@ -35,6 +35,12 @@ class JournalV2(Journal, version=2):
         return sum(self.numbers)
 
 
+class Faulty(Journal):
+    @command
+    def append(self, number: int) -> None:
+        self.numbers.append(-number)
+
+
 async def write() -> None:
     async with Client.from_config("mosaik.toml") as client:
         first = acknowledged = await client.query(Journal.count())

@@ -170,6 +170,27 @@ def test_node_is_replaced_and_cluster_upgraded_with_no_failed_request(site: Site
         assert "(JournalV2, version 2)" in table
 
 
+def test_diverged_member_is_reset_with_no_failed_request(site: Site) -> None:
+    (reset,) = blocks("A member has diverged")
+    site.start(*site.nodes)
+    leader = site.leader(site.check(site.nodes[0]))
+    with site.load():
+        pass
+    odd = next(host for host in site.nodes if host is not leader)
+    site.follow(odd, reset[:1])
+    site.install(odd, "journal:Faulty")
+    site.start(odd)
+    site.check(leader)
+    site.follow(leader, ["sudo -u mosaik mosaik snapshot"])
+    status = ["sudo -u mosaik sh -c 'mosaik status 2>&1 || true'"]
+    wait_for(lambda: "diverged" in site.follow(leader, status))
+
+    with site.load():
+        site.install(odd, "journal:Journal")
+        site.follow(odd, reset, BACKUP=f"{STATE}/diverged.backup")
+        site.check(leader)
+
+
 def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site: Site) -> None:
     (back_up,) = blocks("Back up")
     look, plan, apply, start_new = blocks("Lost quorum")

@@ -30,6 +30,7 @@ from typing import Annotated, Final
 import msgspec
 
 from mosaik.admin.force_new.survey import (
+    FENCED,
     Hex,
     ReplicaId,
     SurveyedLog,
@@ -192,7 +193,7 @@ def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
 
 def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> None:
     """Refuse to discard any log while a quorum survives, even if some of its entries need repair."""
-    usable = [each for each in logs if each.repairable or not each.record.problem]
+    usable = [each for each in logs if each.repairable or each.record.problem in ("", FENCED)]
     named = [each for each in usable if each.configurations]
     if not named:
         return

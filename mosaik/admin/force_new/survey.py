@@ -31,6 +31,8 @@ Text = Annotated[str, msgspec.Meta(max_length=8192)]
 Hex = Annotated[str, msgspec.Meta(max_length=128, pattern="^([0-9a-f][0-9a-f])*$")]
 #: A replica id as a plan has it: peer id in hex, store id in hex, and incarnation.
 ReplicaId = tuple[str, str, int]
+#: The problem of a log whose replica still counts towards the quorum.
+FENCED = "it is fenced: its state differed from the majority's"
 
 
 class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -217,6 +219,8 @@ def find_problem(inspected: InspectedLog) -> str:
         return "its cluster was being abandoned in favor of another"
     if not is_bootstrapped(intact_header(log.identity, log)):
         return "its cluster was never bootstrapped"
+    if hard_state.fenced:
+        return FENCED
     return ""
 
 

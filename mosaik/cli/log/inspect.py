@@ -77,6 +77,8 @@ def _log_fields(log: StoredLogReport) -> _Fields:
         fields.append(("machine version", f"{log.snapshot.machine_version} at the snapshot"))
     if log.quarantined:
         fields.append(("quarantined", QUARANTINED))
+    if log.fenced:
+        fields.append(("fenced", f"the state differed from the majority's at index {log.fenced}"))
     if log.suspect:
         fields.append(("suspect tail", format_suspect(*log.suspect)))
     if log.corruption:

@@ -149,6 +149,7 @@ class Core:
         self.bootstrap_proposal = hard.bootstrap_proposal
         self.abandoned = dict(hard.abandoned)
         self.quarantined = hard.quarantine
+        self.fenced = hard.fenced
         self.acked_positions = dict(hard.acked_positions)
         self.summary = LogSummary.recover(hard, recovered.configurations, last_index)
         self._read_configuration()
@@ -594,6 +595,7 @@ class Core:
         self.summary = LogSummary()
         self._read_configuration()
         self.acked_positions = {}
+        self.fenced = 0
         self.suspect, self.applied = 0, AppliedState()
         self.log.reset()
         self.commit_index = 0
@@ -616,6 +618,11 @@ class Core:
             else result
             for result in self.effects.results
         ]
+
+    def record_fence(self, cluster_id: bytes, index: int) -> None:
+        if cluster_id == self.cluster_id:
+            self.fenced = index
+            self.mark_dirty()
 
     def quarantine(self, reason: str) -> None:
         """Stop taking part permanently, because this store was rolled back."""
@@ -713,5 +720,6 @@ class Core:
             abandon=indices.abandon,
             abandoned=tuple(self.abandoned.items()),
             quarantine=self.quarantined,
+            fenced=self.fenced,
             acked_positions=tuple(sorted(self.acked_positions.items())),
         )

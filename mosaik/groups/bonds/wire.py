@@ -259,11 +259,15 @@ class UpgradeRequest(_Message, frozen=True, tag=30):
 
 
 class SnapshotPoint(_Message, frozen=True, tag=20):
-    """The leader's request for a snapshot at ``index``, with the thresholds of its own `SnapshotPolicy`."""
+    """The leader's request for a snapshot at ``index``, with the thresholds of its own `SnapshotPolicy`.
+
+    With ``is_check``, it asks every member for a digest instead.
+    """
 
     index: Count
     entries: Annotated[int, Meta(ge=1)]
     size: Annotated[int, Meta(ge=1)]
+    is_check: bool = False
 
 
 class StateDigest(_Message, frozen=True, tag=21):

@@ -19,9 +19,10 @@ from mosaik.groups.credential import CallerName
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected, proven_key
-from mosaik.groups.status.problems import is_disabled
+from mosaik.groups.status.problems import is_disabled, is_fenced
 from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
@@ -95,6 +96,8 @@ class TransferLeader(_Operation, frozen=True, tag=2):
         if peer is not None:
             if _require_member(_configuration(running), peer).role is not Role.VOTER:
                 raise GroupError(f"{peer.short} is a learner and cannot lead; choose a voter")
+            if is_fenced(running, peer):
+                raise GroupError(f"{peer.short} has diverged and is fenced; choose another voter")
             if not _is_available(running, peer):
                 raise GroupError(
                     f"{peer.short} is unreachable or cannot write; choose another voter"
@@ -208,6 +211,8 @@ async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -
     if not isinstance(operation, GetStatus):
         if running.has_ended:
             raise running.terminated()
+        if running.state.fenced.value:  # It does not even know who is revoked.
+            raise Offline(FENCED)
         if operation.needs_quorum:
             # A refusal is not logged, because the operator asks again until there is a quorum.
             await running.mesh.statuses.refresh()

@@ -20,6 +20,7 @@ from mosaik.groups.clients.wire import (
     answer_codec,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.codec import Codec
@@ -169,6 +170,8 @@ class ClientService:
         problem = ""
         if state.draining.value:
             problem = "it is shutting down"
+        elif state.fenced.value:
+            problem = FENCED
         elif view is not None and (view.lost or view.quarantined):
             problem = "it accepts no commands, because acknowledged entries were lost"
         elif state.write_blocker == "disk_full":
@@ -185,4 +188,5 @@ class ClientService:
             entries += filter(None, map(running.node.entry_of, others))
         members = tuple(Member(each.entry.peer, each.entry.addresses) for each in entries)
         version = state.machine_version.value
-        return Status(state.leader.value, members, problem, state.draining.value, version)
+        is_draining = state.draining.value or bool(state.fenced.value)
+        return Status(state.leader.value, members, problem, is_draining, version)

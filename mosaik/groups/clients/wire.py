@@ -113,7 +113,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True):
         members: The member itself and those that it is bonded with. If it has a problem, also the
             other voters.
         problem: Why the member cannot serve commands now, or empty if it can.
-        draining: The member is shutting down. It still answers the requests that it has.
+        draining: The member is shutting down or fenced. It still answers the requests that it has.
         version: The machine version in force.
     """
 

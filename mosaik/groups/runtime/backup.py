@@ -18,6 +18,7 @@ from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
 from mosaik.groups.runtime.snapshots.inventory import index_of
+from mosaik.groups.runtime.state import FENCED
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backup import (
     SNAPSHOT_ERRORS,
@@ -29,6 +30,11 @@ from mosaik.storage.backup import (
     stream_backup,
     truncate_header,
 )
+
+
+def _require_not_fenced(running: RunningGroup) -> None:
+    if running.state.fenced.value:
+        raise StorageUnavailable(f"cannot back up: {FENCED}")
 
 
 async def _wait_for_catch_up(running: RunningGroup) -> None:
@@ -63,6 +69,7 @@ async def _wait_for_end(running: RunningGroup) -> int:
 
 async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a backup of the committed log, or of the whole log if the cluster is lost."""
+    _require_not_fenced(running)
     if running.store is None:
         raise running.store_unavailable()
     if running.view is not None and running.view.lost:  # No leader can confirm the commit index.
@@ -85,6 +92,7 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
         try:
             async with aclosing(pieces):
                 async for piece in pieces:
+                    _require_not_fenced(running)
                     yield piece
         except SNAPSHOT_ERRORS as error:
             if snapshot is not None:

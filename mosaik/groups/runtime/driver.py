@@ -78,6 +78,7 @@ from mosaik.groups.bonds.wire import (
     UpgradeRequest,
     Wake,
 )
+from mosaik.groups.runtime.fence import Fence
 from mosaik.groups.runtime.log.io import AsyncLog, LogIO, LogSource
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.machine.host import MachineHost
@@ -123,6 +124,7 @@ class Driver:
         self._snapshots = snapshots
         self._transfers = transfers
         self._repair_fetcher = repair_fetcher
+        self.fence: Final = Fence(port, host, requests, snapshots, transfers)
         self._on_storage_error = on_storage_error
         self._on_left = on_left
         self._loop = asyncio.get_running_loop()
@@ -293,6 +295,7 @@ class Driver:
             self._snapshots.poll()
             host.failures.poll()
             host.update_clock()
+            self.fence.poll()
         view, apply_at = port.view, self._requests.apply_from(now) if port.has_requests else now
         if apply_at > now:
             port.turns.request_by(apply_at)
@@ -356,6 +359,7 @@ class Driver:
         if effects.reset_machine:
             is_lost = any(event.kind is EventKind.CLUSTER_LOST for event in effects.events)
             self._requests.on_cluster_ended(is_lost=is_lost)
+            port.fenced.set(0)
             self._host.reset()
         for event in effects.events:
             port.publisher.on_event(event)

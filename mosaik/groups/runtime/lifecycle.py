@@ -391,7 +391,10 @@ class RunningGroup:
         return self.port.core.match_indices() if self.port.core is not None else {}
 
     async def _resume_machine(self, opened: OpenedLog) -> None:
-        """Resume a machine with durable state. Otherwise it stays suspended until it is restored."""
+        """Resume a machine with durable state. Otherwise, or if it is fenced, it stays suspended."""
+        if index := opened.recovered.hard_state.fenced:
+            self._unverified = None
+            self._driver.fence.engage(index)
         if (last := self._unverified) is None:
             return
         archive = self._open_archive(opened)
@@ -708,6 +711,8 @@ class RunningGroup:
             try:
                 await self.requests.catch_up()
             except QueryOffline:
+                if self.state.fenced.value:
+                    raise
                 # Poll: the leader that this node knows may be dead, and no event announces that.
                 await asyncio.sleep(self.settings.heartbeat_interval)
             else:

@@ -70,6 +70,7 @@ class CorePort:
         self.name: Final = str(config)
         self.on_fatal: Final = on_fatal
         self.isolation: Final = Isolation()
+        self.fenced: Final = state.fenced
         self.bonds: Final = BondTable()
         self.activity: Final = Activity(config.group_id)
         self.publisher: Final = StatePublisher(self.activity, state, self.bonds)

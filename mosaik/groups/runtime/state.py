@@ -21,6 +21,11 @@ from mosaik.primitives.position import Cursor, Index
 
 #: A member is lagging if it lacks an entry that was committed this many seconds ago.
 LAG_SECONDS: Final = 5
+#: Why a fenced member refuses a request; see `mosaik.groups.runtime.fence`.
+FENCED: Final = (
+    "this member is fenced, because its state differs from the majority's; use another member, and "
+    'see "A member has diverged" in the runbook'
+)
 
 
 class CommitHistory:
@@ -54,6 +59,7 @@ class GroupState:
         online: True if a leader is known and this node has caught up; see `When.online`.
         voter: True if this node is a voter in the committed configuration.
         draining: True once the group is being closed on this node. Clients then go elsewhere.
+        fenced: The index at which this member's state differed from the majority's, or 0.
         machine_version: The machine version in force after the last applied entry.
         last_view: The core's view after its last step, even while the store is closed.
         write_blocker: Why the store accepts no writes, as the code of a `Problem`; or empty.
@@ -73,6 +79,7 @@ class GroupState:
         self.log: Watch[Cursor] = Watch(Cursor())
         self.quorum_lost: Watch[bool] = Watch(value=False)
         self.draining: Watch[bool] = Watch(value=False)
+        self.fenced: Watch[int] = Watch(0)
         self.commit_history = CommitHistory()
         self.last_view: View | None = None
         self.write_blocker = ""
@@ -88,6 +95,7 @@ class GroupState:
         self.machine_version.end(error)
         self.quorum_lost.end(error)
         self.draining.end(error)
+        self.fenced.end(error)
 
 
 _LEVELS: Final = {

@@ -85,12 +85,12 @@ def build_report(running: RunningGroup) -> GroupReport:
         log=_log_report(running),
         snapshot=snapshot_report(view.snapshot, snapshot_url) if view.snapshot else None,
         bytes_since_snapshot=running.snapshots.bytes_since_snapshot,
-        restoring=applier.is_suspended,
+        restoring=applier.is_suspended and not running.state.fenced.value,
         transfers=_transfer_reports(running),
         diverged={
             peer.hex(): index
             for peer, index in running.snapshots.digests.diverged.items()
-            if view.configuration.of_peer(peer) is not None
+            if (member := view.configuration.of_peer(peer)) and member.joined <= index
         },
         pending=running.requests.commands_pending,
         clients=len(running.state.clients),

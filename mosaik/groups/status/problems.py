@@ -202,7 +202,8 @@ def find_problems(running: RunningGroup, view: View, report: GroupReport) -> tup
     found = list(own_problems(running, view))
     if report.log is not None and not (report.ended or view.quarantined or view.lost):
         found += _group_problems(running, view, report)
-    if any(each.code == "cannot_catch_up" for each in found):  # Waiting is then no remedy.
+    if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
+        # Waiting is then no remedy.
         found = [each for each in found if each.code != "catching_up"]
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))
 
@@ -225,6 +226,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("split_cluster", clusters=clusters)
     if view.quarantined:
         yield problem("quarantined")
+    if index := running.state.fenced.value:
+        yield _fenced(index)
     if view.lost:
         yield problem("cluster_lost")
     if running.files.recent_loss:
@@ -258,6 +261,18 @@ def _describe_split(running: RunningGroup) -> str:
         for cluster, peers in sorted(clusters.items())
     ]
     return format_some(names) if len(names) > 1 else ""
+def _fenced(index: int) -> Problem:
+    found = problem("diverged", member="a majority of the voters", index=index)
+    return replace(
+        found,
+        message=f"{found.message} This node is fenced: it votes, but serves nothing.",
+        remedy=f'Find the cause; see "A member has diverged" in the runbook. {_RESET}',
+    )
+
+
+def is_fenced(running: RunningGroup, peer: bytes) -> bool:
+    """Return True if another member has reported that it is fenced."""
+    return "diverged" in _reported_codes(running, peer)
 
 
 def is_disabled(running: RunningGroup, view: View, peer: bytes) -> bool:

@@ -105,6 +105,9 @@ class DeclaredState:
         """Return a short hash of each default, which is equal in every process."""
         return dict(sorted(self._fingerprints.items()))
 
+    def layout(self) -> str:
+        return self._classes.describe()
+
     def reset(self, values: dict[str, Any]) -> None:
         values.update({name: each.initial() for name, each in self.attributes.items()})
 

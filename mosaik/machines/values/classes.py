@@ -282,6 +282,12 @@ class Classes:
                     self._declared[each] = None
                     self._headers, self._layouts = {}, {}
 
+    def describe(self) -> str:
+        """Return what headers say about the declared classes. It can change without a new version."""
+        return repr(
+            sorted((self._name(it), _field_names(it), has_identity(it)) for it in self._declared)
+        )
+
     def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
         """Return the encoded header of values with these parts. `omitted` fields are not mentioned."""
         key = (cls, names, omitted)

@@ -51,6 +51,7 @@ def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, caps
         "entries": 997,
         "suspect": None,
         "quarantined": False,
+        "fenced": 0,
         "corruption": "",
     }
 

@@ -32,6 +32,7 @@ from mosaik.groups.runtime.requests.request import (
     resolve_whole,
 )
 from mosaik.groups.runtime.requests.session import OwnSession
+from mosaik.groups.runtime.state import FENCED
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.position import Index
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
@@ -186,6 +187,9 @@ class Requests:
             self._enqueue(request)
 
     def _admit(self, request: Request) -> bool:
+        if self._port.fenced.value:
+            request.reject(FENCED)
+            return False
         for session in self._sessions.values():
             if session.has_failed:
                 session.retry()
@@ -255,6 +259,8 @@ class Requests:
         leadership, has_reads = port.leadership, not reads.is_idle
         write_error = port.log_io.write_error if port.log_io is not None else ""
         if has_reads:
+            if port.fenced.value:
+                reads.reject_all(FENCED)
             reads.expire(now)
         if self._advance_commands(now, write_error):
             port.turns.request()
@@ -398,6 +404,12 @@ class Requests:
         for pending in changes:
             if not pending.done():
                 pending.set_exception(error())
+
+    def on_fenced(self) -> None:
+        """Give up on the commands, because this node will not apply them. The others may."""
+        for session in self._sessions.values():
+            session.give_up_all(FENCED)
+        self._in_flight.mark_all_unknown(FENCED)
 
     def on_log_replaced(self) -> None:
         """Give up on the commands and queries, because the store was reopened without their log."""

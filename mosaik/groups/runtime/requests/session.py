@@ -118,6 +118,10 @@ class OwnSession:
             if not execution.request.is_settled:
                 self._attempt(execution)
 
+    def give_up_all(self, reason: str) -> None:
+        while self.executions:
+            self._give_up(self.executions.popleft(), reason)
+
     def fail_all(self, error: Callable[[], MosaikError]) -> None:
         while self.executions:
             execution = self.executions.popleft()

@@ -14,6 +14,7 @@ job at a time:
 * **Taking** captures the state between two commands, writes it while further commands are applied,
   and only then asks the core to record it and prune the log. Members take their snapshots at the same
   index where they can, so that `digests` can compare them.
+* **Hashing** captures the state only for `digests`, and writes nothing.
 * **Cleaning** deletes the files that the `Inventory` no longer needs.
 
 When the log's store is full, `SnapshotManager.free_space` has the log pruned up to the recorded snapshot.
@@ -51,6 +52,7 @@ from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
+from mosaik.groups.runtime.state import FENCED
 from mosaik.machines.values.shapes import UnsupportedValue
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -133,6 +135,7 @@ class SnapshotManager:
                 archive, self.policy, checksum_at, self._port.wake, self.clusters
             )
         self._needs_scan = True
+        self.digests.start_checks()
         self._prune_target = self._full_index = self._freed_index = 0
 
     def detach(self, error: Callable[[], MosaikError] | None = None) -> None:
@@ -141,6 +144,7 @@ class SnapshotManager:
         self._cancel_job()
         self._clear_retry()
         self.digests.stop_waiting()
+        self.digests.stop_checks()
         requests, self._requests, self._serving = [*self._serving, *self._requests], [], []
         for request in requests:
             if not request.done():
@@ -161,9 +165,15 @@ class SnapshotManager:
         self._cancel_job()
         self.digests.stop_waiting()
         self.digests.point = None
+        self.digests.on_state_replaced()
         self._last_index = self._last_size = self._prune_target = 0
         self._full_index = self._freed_index = 0
         self._last_bytes = self._applier.applied_bytes
+
+    def on_fenced(self) -> None:
+        """Cancel a restore, which would resume the machine. No further job starts."""
+        if self.is_restoring:
+            self._cancel_job()
 
     def resume_machine(self, point: ResumePoint, recorded: SnapshotRef | None) -> None:
         """Continue after the last command in the machine's own durable state, without a restore."""
@@ -298,15 +308,43 @@ class SnapshotManager:
             self._recorded.set()
             if self._is_replaying:
                 self._cancel_job()  # Its entries may be gone.
-        if self._needs_restore(view):
+        if self._port.fenced.value:
+            self._refuse_requests()
+        elif self._needs_restore(view):
             if not self.is_restoring:
                 self._begin_restore()
         elif self._job is None:
             self._start_other_job(inventory, view)
+            self._start_hashing()
         point = self.digests.point
         if point is not None and point <= self._applier.applied:
             # A job that was just started captures the state before this runs.
             self._loop.call_soon(self.digests.pass_point, point)
+
+    def _refuse_requests(self) -> None:
+        requests, self._requests = self._requests, []
+        for request in requests:
+            if not request.done():
+                request.set_exception(SnapshotUnavailable(FENCED))
+
+    def _start_hashing(self) -> None:
+        is_due = self.digests.is_check and self.digests.point == self._applier.applied
+        if is_due and self._job is None and not self._applier.is_suspended:
+            self._start(self._hash(), "digest")
+
+    async def _hash(self) -> None:
+        last, started_at = self._applier.last_id, self._loop.time()
+        try:
+            capture = contents.Capture(self._machine, [], self.digests.hasher, self._port.isolation)
+            with closing(capture):
+                async for _ in capture.chunks():
+                    pass
+        except Exception as error:  # noqa: BLE001 - as in `_take`
+            log.warning("%s: the state cannot be compared: %s", self._name, error)
+        else:
+            if capture.digest is not None:
+                self.digests.publish(last, capture.digest)
+        self.digests.pause_checks(self._loop.time() - started_at)
 
     def _needs_restore(self, view: View) -> bool:
         applier = self._applier
@@ -324,6 +362,7 @@ class SnapshotManager:
 
     def _begin_restore(self) -> None:
         self._host.suspend()
+        self.digests.on_state_replaced()
         if self._job is None:
             self.is_restoring = True
             self._start(self._restore(), "restore")
@@ -363,7 +402,8 @@ class SnapshotManager:
         is_wanted = self._last_index < self._full_index <= applied
         if not (policy.enabled and self._can_take):
             return False
-        if is_wanted or self._last_index < applied == self.digests.point:
+        is_at_point = self._last_index < applied == self.digests.point and not self.digests.is_check
+        if is_wanted or is_at_point:
             return True
         if has_grown and size >= self._last_size:
             return not self.digests.wait_for_point(self._view()) or applied == self.digests.point
@@ -448,7 +488,7 @@ class SnapshotManager:
             self._backoff.reset()
             self.last_error = ""
         # Also after a failure: the next attempt precedes any cleanup, and may need the space.
-        if inventory.can_delete:
+        if inventory.can_delete and not self._port.fenced.value:
             await self._clean(inventory)
         for request in self._serving:
             if request.done():
@@ -489,7 +529,7 @@ class SnapshotManager:
         inventory.mark(last.index, applied_bytes)
         self._last_index, self._last_bytes = last.index, applied_bytes
         self._last_size = capture.size
-        may_prune = self.policy.enabled or bool(self._serving)
+        may_prune = (self.policy.enabled or bool(self._serving)) and not self._port.fenced.value
         self._prune_target = inventory.prune_target(snapshot) if may_prune else 0
         prune_to = self._prunable(inventory)
         self._compact(snapshot, prune_to)

@@ -121,6 +121,10 @@ class SnapshotTransfers:
     def on_message(self, bond: Bond, message: SnapshotMessage) -> None:
         """Handle a peer's message. Raise `ProtocolViolation` if it is out of bounds."""
         match message:
+            case SnapshotRequest() if self._port.fenced.value:
+                bond.send(SnapshotRefused(message.token, retry=False))
+            case SnapshotQuery() if self._port.fenced.value:
+                pass
             case SnapshotRequest():
                 self.uploader.on_request(bond, message, self._manager.inventory)
             case SnapshotCredit() | SnapshotEnd():

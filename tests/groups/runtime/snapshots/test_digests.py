@@ -90,16 +90,17 @@ async def test_point_inside_batch_is_captured_exactly(
     await until(lambda: equal_at(caplog) == [point] * 6)
 
 
-async def test_diverged_member_is_logged_and_reported_until_states_are_equal(
+async def test_difference_without_majority_is_reported_until_states_are_equal(
     world: World, form: Form, caplog: pytest.LogCaptureFixture
 ) -> None:
     machines = [Counter() for _ in range(3)]
     groups = await form(machines)
     machines[2]._value += 1
+    machines[1]._value += 2
     await groups[0].execute_many([ONE] * 200)
-    await until(lambda: caplog.text.count("differ at index") == 4)
+    await until(lambda: caplog.text.count("differ at index") == 6)
     index, peers = groups[0].applied, [node.peer for node in world.nodes]
-    assert (await groups[0].inspect()).diverged == {peers[2].hex(): index}
+    assert (await groups[0].inspect()).diverged == {peer.hex(): index for peer in peers[1:]}
     assert (await groups[2].inspect()).diverged == {peer.hex(): index for peer in peers[:2]}
     errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
     expected = f"{peers[0].short} (this node) and {peers[2].short} differ at index {index}"
