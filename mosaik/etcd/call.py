@@ -72,6 +72,8 @@ class Call(ABC):
     Attributes:
         requires_leader: The client has asked that the call fail while there is no leader.
         is_input_complete: The client will send no more requests.
+        has_written: The call has submitted a command.
+        guard: Runs before each reply, and raises an error if the client may no longer have it.
     """
 
     _task: asyncio.Task[None]
@@ -84,6 +86,8 @@ class Call(ABC):
         self.client: Final = client
         self.requires_leader: Final = requires_leader
         self.is_input_complete = False
+        self.has_written = False
+        self.guard: Callable[[Call], None] = lambda _: None
         self.held = 0
         self._input = bytearray()
         self._waiter: asyncio.Future[None] | None = None
@@ -187,6 +191,7 @@ class Call(ABC):
 
     async def send(self, fields: Fields) -> None:
         """Encode and send a reply."""
+        self.guard(self)
         output, charged = Output(), 0
         for _ in self._encode(fields, output):
             if output.size - charged > _STEP_BYTES:

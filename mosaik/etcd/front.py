@@ -1,4 +1,8 @@
-"""`Front`, which finds the node's `KeyValue` group and hands each call to its service."""
+"""`Front`, which finds the node's `KeyValue` group and hands each call to its service.
+
+A call may wait, and then read a state in which its client is revoked. So the client is checked again
+before every reply. Ending its calls and connections afterwards only frees what they hold.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -8,18 +12,18 @@ from typing import Final
 
 from mosaik._util.loops import run_together
 from mosaik.config import EtcdSection
-from mosaik.errors import GroupTerminated
+from mosaik.errors import GroupTerminated, MosaikError
 from mosaik.etcd import cluster, kv, leases
 from mosaik.etcd.call import Call, CallBudget
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.messages import HEALTH, METHODS, Message
-from mosaik.etcd.status import Code, Status, no_leader, stopped
+from mosaik.etcd.status import Code, Status, no_leader, status_of, stopped
 from mosaik.etcd.store import Store
 from mosaik.etcd.watch import Hub, WatchStream
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.status.roster import Roster
-from mosaik.machines.key_value import KeyValue
+from mosaik.machines.key_value import KeyValue, KeyValueRejected
 from mosaik.primitives.access import Caller
 from mosaik.primitives.ids import Digest
 
@@ -28,6 +32,8 @@ START_TIMEOUT: Final = 5.0
 _FENCED: Final = f"serves nothing: {FENCED}"
 #: Seconds between the checks for a group, while there is none.
 _POLL_INTERVAL: Final = 0.05
+#: Seconds for which the connection of a revoked client stays open, so that it can learn the reason.
+REVOKED_LINGER: Final = 2.0
 
 _Unary = Callable[[Store, Call, Message], Awaitable[Fields]]
 _UNARY: Final[dict[str, _Unary]] = {
@@ -66,6 +72,8 @@ class Front:
             name: Caller(name, each.role, tuple(prefix.encode() for prefix in each.prefixes))
             for name, each in settings.clients.items()
         }
+        #: The name of each connection's client.
+        self._clients: dict[asyncio.WriteTransport, str | None] = {}
         self._served: tuple[Store, Hub] | None = None
         self._is_serving = asyncio.Event()
         #: Why there is nothing to serve.
@@ -113,7 +121,8 @@ class Front:
         self._served = store, hub
         self._is_serving.set()
         try:
-            await run_together([hub.run(), self._follow_leader(running)], until="FIRST_COMPLETED")
+            work = [hub.run(), self._follow_leader(running), self._follow_revocations(store)]
+            await run_together(work, until="FIRST_COMPLETED")
         finally:
             self._served = None
             self._is_serving.clear()
@@ -133,6 +142,28 @@ class Front:
                     if call.requires_leader and call.method.is_stream:
                         call.abort(no_leader())
 
+    async def _follow_revocations(self, store: Store) -> None:
+        while True:
+            for call in list(self.budget.calls):
+                try:
+                    store.require_access(call)
+                except MosaikError as error:
+                    call.abort(status_of(error))
+            for transport in self._clients:
+                self._close_if_revoked(transport)
+            await store.running.host.revocations.changed()
+
+    def on_connected(self, transport: asyncio.WriteTransport, client: str | None) -> None:
+        self._clients[transport] = client
+        self._close_if_revoked(transport)
+
+    def on_disconnected(self, transport: asyncio.WriteTransport) -> None:
+        self._clients.pop(transport, None)
+
+    def _close_if_revoked(self, transport: asyncio.WriteTransport) -> None:
+        if self._served is not None and self._served[0].is_revoked(self._clients[transport]):
+            asyncio.get_running_loop().call_later(REVOKED_LINGER, transport.abort)
+
     async def serve(self, call: Call) -> None:
         """Serve one call."""
         if self._served is None and self._reason != _FENCED:
@@ -140,7 +171,17 @@ class Front:
                 await asyncio.wait_for(self._is_serving.wait(), START_TIMEOUT)
         if self._served is None:
             raise Status(Code.UNAVAILABLE, f"mosaik: this node {self._reason}")
-        (store, hub), method = self._served, call.method
+        store, hub = self._served
+        store.require_access(call)
+        call.guard = store.require_access
+        try:
+            await self._dispatch(store, hub, call)
+        except (Status, KeyValueRejected):
+            store.require_access(call)  # Such an error tells something about the state too.
+            raise
+
+    async def _dispatch(self, store: Store, hub: Hub, call: Call) -> None:
+        method = call.method
         if call.requires_leader and store.running.state.leader.value is None:
             raise no_leader()
         if not method.is_stream:

@@ -130,6 +130,7 @@ class EtcdServer:
             pass  # The client has gone, or has sent nothing in time.
         finally:
             if writer is not None:
+                self.front.on_disconnected(writer.transport)
                 writer.transport.abort()
 
     async def _open(
@@ -155,6 +156,7 @@ class EtcdServer:
             self._log.warning(
                 "the etcd front gives no rights to %r; add it to [etcd.clients]", client
             )
+        self.front.on_connected(writer.transport, client)
         if start == _HTTP2:
             return GrpcConnection(writer, self.front.budget, client, self.front.serve)
         return GatewayConnection(

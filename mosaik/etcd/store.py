@@ -69,7 +69,22 @@ class Store:
         if caller is None:
             raise PermissionDenied(f"{call.client!r} is not in [etcd.clients]")
         authorize(self.running, caller, request, is_command=is_command)
+        call.has_written |= is_command
         return caller.name
+
+    def is_revoked(self, client: str | None) -> bool:
+        return client in self.running.host.applier.sessions.access.revoked
+
+    def require_access(self, call: Call) -> None:
+        """Raise an error if the client has no rights at all in the state that this member has now."""
+        if call.client is None or (
+            call.client in self._callers and not self.is_revoked(call.client)
+        ):
+            return
+        if call.has_written and not call.method.is_stream:
+            # A denial would say that the command was not applied, but it may precede the revocation.
+            raise OutcomeUnknown("the client was revoked during its call")
+        self.check(call, None)
 
     def execute(self, call: Call, command: Any) -> asyncio.Future[Applied[Any]]:
         """Submit a command that is applied exactly once, also across a change of leader."""

@@ -13,6 +13,7 @@ import pytest_asyncio
 
 from mosaik import ConfigError, Network
 from mosaik.config import Config
+from mosaik.groups.results import Watch
 from mosaik.machines.key_value import Get
 from mosaik.primitives.access import Access
 from tests.etcd.certificates import Authority
@@ -116,10 +117,65 @@ async def test_revoked_name_gets_no_further_events(member: Member, authority: Au
         connect(member.address, authority.context("reader")) as reader,
     ):
         watch = await reader.watch(key=b"a")
-        await member.group._running.requests.change_access(Access(revoked=frozenset(["reader"])))
+        await revoke(member, "reader")
         await writer.call("Put", key=b"a")
         with pytest.raises(Failed, match=DENIED):
             await watch.receive()
+
+
+async def revoke(member: Member, name: str) -> None:
+    await member.group._running.requests.change_access(Access(revoked=frozenset([name])))
+
+
+@pytest.mark.parametrize(
+    ("method", "fields"), [("LeaseLeases", {}), ("Range", {"key": b"a", "revision": 2**62})]
+)
+async def test_read_that_waits_across_a_revocation_learns_nothing(
+    member: Member,
+    authority: Authority,
+    monkeypatch: pytest.MonkeyPatch,
+    method: str,
+    fields: dict[str, Any],
+) -> None:
+    running = member.group._running
+    query = running.requests.query
+
+    async def query_late(request: Any, *, is_strong: bool) -> Any:
+        await revoke(member, "reader")
+        return await query(request, is_strong=is_strong)
+
+    async with connect(member.address, authority.context("reader")) as reader:
+        await reader.call("Status")
+        monkeypatch.setattr(running.requests, "query", query_late)
+        # The reply may be ready before the front is woken to end the call.
+        monkeypatch.setattr(running.host, "revocations", Watch(0))
+        with pytest.raises(Failed, match=DENIED):
+            await reader.call(method, **fields)
+
+
+@pytest.mark.slow
+async def test_revocation_ends_idle_calls_and_connections(
+    member: Member, authority: Authority
+) -> None:
+    async with (
+        asyncio.timeout(20),
+        connect(member.address, authority.context("writer")) as holder,
+        connect(member.address, authority.context("app")) as revoked,
+    ):
+        await holder.call("Lock", name=b"app/lock")
+        renewals = revoked.open("LeaseKeepAlive")
+        queue = await holder.watch(key=b"app/", range_end=b"app0")
+        waiting = revoked.open("Lock")
+        await waiting.send(name=b"app/lock")
+        await queue.receive()
+        await revoke(member, "app")
+        with pytest.raises(Failed, match=DENIED):
+            await renewals.receive()
+        with pytest.raises(Failed, match="timed out"):  # It has put its key.
+            await waiting.receive()
+        while "connection was closed" not in str(await renewals.replies.get()):
+            pass
+        assert (await holder.call("Status")).leader
 
 
 def test_large_reply_passes_through_tls_on_uvloop(tmp_path: Path, authority: Authority) -> None:
