@@ -155,6 +155,8 @@ class ConsensusSection(_Overrides, frozen=True, kw_only=True):
     query_timeout: float | None = None
     bootstrap_expect: int | None = None
     max_voters: int | None = None
+    max_idempotency_keys: int | None = None
+    idempotency_period: float | None = None
     dead_voter_timeout: float | None = None
     on_state_loss: Literal["block", "reset"] | None = None
     leadership: Literal["normal", "reluctant", "observer"] | None = None

@@ -169,6 +169,38 @@ tests:
               summary: "The store on a is above 80% of its quota"
               description: "Delete keys, or raise the quota with `mosaik kv quota`."
 
+  - name: MosaikIdempotencyKeysFull
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="idempotency_keys_full",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="idempotency_keys_full",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikIdempotencyKeysFull
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: idempotency_keys_full, severity: critical}
+            exp_annotations:
+              summary: "A group on a refuses new idempotency keys"
+              description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
+
+  - name: MosaikIdempotencyKeysNearlyFull
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="idempotency_keys_nearly_full",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="idempotency_keys_nearly_full",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikIdempotencyKeysNearlyFull
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: idempotency_keys_nearly_full, severity: warning}
+            exp_annotations:
+              summary: "A group on a has used 80% of its idempotency keys"
+              description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
+
   - name: MosaikSnapshotsFailing
     interval: 15s
     input_series:

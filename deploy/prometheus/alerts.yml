@@ -91,6 +91,22 @@ groups:
           summary: "The store on {{ $labels.instance }} is above 80% of its quota"
           description: "Delete keys, or raise the quota with `mosaik kv quota`."
 
+      - alert: MosaikIdempotencyKeysFull
+        expr: mosaik_problems{code="idempotency_keys_full"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A group on {{ $labels.instance }} refuses new idempotency keys"
+          description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
+
+      - alert: MosaikIdempotencyKeysNearlyFull
+        expr: mosaik_problems{code="idempotency_keys_nearly_full"} > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A group on {{ $labels.instance }} has used 80% of its idempotency keys"
+          description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
+
       - alert: MosaikSnapshotsFailing
         expr: mosaik_problems{code=~"snapshot_failed|snapshot_stalled"} > 0
         for: 15m

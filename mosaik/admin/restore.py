@@ -181,10 +181,10 @@ def read_config(
 def reconfigured_settings(
     log: GroupLog[Any], snapshot: SnapshotRef | None, header: LogHeader
 ) -> GroupSettings | None:
-    """Return the log's newest settings if `Group.reconfigure` chose them. A new cluster keeps those."""
+    """Return the log's newest settings if a new cluster keeps them: if reconfigured, or with key limits."""
     configuration = read_config(log, snapshot, max(header.hard_state.configs, default=0))
     settings = configuration.settings if configuration is not None else None
-    return settings if settings is not None and settings.timeouts is not None else None
+    return settings if settings is not None and (settings.timeouts or settings.key_limits) else None
 
 
 def restore_log(

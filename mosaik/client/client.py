@@ -265,7 +265,8 @@ class Client(Generic[C, Q, R]):
             timeout: The time after which to give up. Defaults to the client's timeout.
             idempotency_key: Makes the call safe to repeat, also from another process. For 24 hours,
                 a repeat is not applied, and gets the first index and result, or its rejection.
-                While the group remembers 500,000 keys, a new one raises `Offline`.
+                While the group remembers 500,000 keys, a new one raises `Offline`. `ConsensusConfig` can
+                change both limits.
 
         Returns:
             The command's log index, with the state machine's result as ``.result``.

@@ -6,7 +6,7 @@ from functools import cached_property
 
 import msgspec
 
-from mosaik.primitives.membership import Timeouts
+from mosaik.primitives.membership import KeyLimits, Timeouts
 
 
 def dead_voter_timeout(own: float, timeouts: Timeouts) -> float:
@@ -19,6 +19,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     Attributes:
         max_voters: The maximum number of voters. Used only while the log has no settings.
+        key_limits: What a bootstrap records in `GroupSettings`. The core does not use it otherwise.
         reluctance: A factor on this replica's election timeout and bootstrap delay. A value above 1
             makes it less likely to lead.
         observer: This replica never becomes a voter.
@@ -44,6 +45,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     bootstrap_delay: float = 3.0
     bootstrap_expect: int = 1
     max_voters: int = 5
+    key_limits: KeyLimits | None = None
     dead_voter_timeout: float = 60.0
     reluctance: int = 1
     observer: bool = False

@@ -13,8 +13,9 @@ from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.consensus.parameters import Parameters, dead_voter_timeout
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey, KeyRing
+from mosaik.groups.runtime.machine.idempotency import limits_in
 from mosaik.primitives.ids import Digest
-from mosaik.primitives.membership import GroupSettings, Timeouts
+from mosaik.primitives.membership import GroupSettings, KeyLimits, Timeouts
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
@@ -113,6 +114,11 @@ def _optional(check: Callable[[str, Any], object]) -> Callable[[str, Any], objec
 
 _timeout: Final = partial(seconds, least=0.001)
 _voters: Final = partial(_require_int, minimum=1, maximum=1000)
+_DEFAULT_LIMITS: Final = limits_in(None)
+
+
+def _period(name: str, value: object) -> float:
+    return round(seconds(name, value, least=1) * 1000) / 1000  # The log holds milliseconds.
 
 
 class Changes(TypedDict, total=False):
@@ -126,6 +132,8 @@ class Changes(TypedDict, total=False):
     forward_timeout: Seconds
     query_timeout: Seconds
     max_voters: int
+    max_idempotency_keys: int
+    idempotency_period: Seconds
 
 
 SETTINGS: Final = tuple(Changes.__annotations__)
@@ -146,9 +154,9 @@ class ConsensusConfig:
     """The consensus parameters of a group.
 
     The first eight parameters are part of the group id, so every member must use the same values.
-    ``max_voters`` and ``on_state_loss`` are recorded in the log at bootstrap, and every member
-    follows the log. The others may differ between nodes. To change timeouts or ``max_voters`` in an
-    existing group, keep the declared values and call `Group.reconfigure`.
+    ``max_voters``, ``on_state_loss`` and the limits of idempotency keys are recorded in the log at
+    bootstrap, and every member follows the log. The others may differ between nodes. To change timeouts
+    or limits in an existing group, keep the declared values and call `Group.reconfigure`.
 
     Pass parameters by keyword, and durations as seconds or as a ``timedelta``. The attributes hold
     seconds.
@@ -173,6 +181,9 @@ class ConsensusConfig:
             without a log use the largest value among them. The default, None, means 1, except that
             a node which has reached none of its bootstrap addresses does not bootstrap alone.
         max_voters: The largest number of voters. Further members are learners. Default: 5.
+        max_idempotency_keys: How many idempotency keys the group remembers before it refuses new ones.
+            Each takes about 300 bytes on every member. Default: 500,000.
+        idempotency_period: How long an idempotency key is remembered. Default: 24 hours.
         dead_voter_timeout: How long a voter may be silent before this node, as the leader, replaces
             it with a learner. Default: 60 s.
         on_state_loss: What a volatile group does when a majority of its voters has lost the log.
@@ -201,6 +212,10 @@ class ConsensusConfig:
     query_timeout: float = _parameter(2.0, _timeout)
     bootstrap_expect: int | None = _parameter(None, _optional(_voters))
     max_voters: int = _parameter(5, _voters)
+    max_idempotency_keys: int = _parameter(
+        _DEFAULT_LIMITS.count, partial(_require_int, minimum=1, maximum=10**7)
+    )
+    idempotency_period: float = _parameter(_DEFAULT_LIMITS.period_ms / 1000, _period)
     dead_voter_timeout: float = _parameter(60.0, _timeout)
     on_state_loss: Literal["block", "reset"] = _parameter("block", _state_loss_policy)
     leadership: LeadershipPreference = _parameter(None, _preference)  # noqa: RUF009 - a field
@@ -284,9 +299,14 @@ class ConsensusConfig:
 
     def with_settings(self, settings: GroupSettings | None) -> Self:
         """Return the values in force in a group whose log records ``settings``."""
-        if settings is None:
-            return self
+        limits = limits_in(settings)
         changes: dict[str, Any] = {
+            "max_idempotency_keys": limits.count,
+            "idempotency_period": limits.period_ms / 1000,
+        }
+        if settings is None:
+            return self._replace(**changes)
+        changes |= {
             "max_voters": settings.max_voters,
             "on_state_loss": "reset" if settings.reset_on_state_loss else "block",
             "bootstrap_expect": None,  # The bootstrap is over, and `max_voters` may be lower.
@@ -309,7 +329,13 @@ class ConsensusConfig:
     def settings(self) -> GroupSettings:
         """Return the values that the log of a reconfigured group records."""
         timeouts = Timeouts(*(getattr(self, name) for name in Timeouts.__struct_fields__))
-        return GroupSettings(self.max_voters, self.on_state_loss == "reset", timeouts)
+        return GroupSettings(
+            self.max_voters, self.on_state_loss == "reset", timeouts, self._key_limits()
+        )
+
+    def _key_limits(self) -> KeyLimits | None:
+        limits = KeyLimits(self.max_idempotency_keys, round(self.idempotency_period * 1000))
+        return None if limits == _DEFAULT_LIMITS else limits
 
     def deprioritize_leadership(self) -> Self:
         """Return a copy for a node that should lead only if no other node can.
@@ -345,6 +371,7 @@ class ConsensusConfig:
             bootstrap_delay=self.bootstrap_delay,
             bootstrap_expect=self.bootstrap_expect or 1,
             max_voters=self.max_voters,
+            key_limits=self._key_limits(),
             dead_voter_timeout=self.dead_voter_timeout,
             reluctance=preference.factor if isinstance(preference, Reluctant) else 1,
             observer=isinstance(preference, Observer),
@@ -393,6 +420,8 @@ class ConsensusConfigBuilder:
     with_query_timeout = _Setter[Seconds]()
     with_bootstrap_expect = _Setter[int]()
     with_max_voters = _Setter[int]()
+    with_max_idempotency_keys = _Setter[int]()
+    with_idempotency_period = _Setter[Seconds]()
     with_dead_voter_timeout = _Setter[Seconds]()
     with_on_state_loss = _Setter[Literal["block", "reset"]]()
     with_auto_upgrade = _Setter[bool]()

@@ -173,7 +173,8 @@ class Group(Generic[C, Q, R]):
             timeout: The time after which to give up. Defaults to five times ``forward_timeout``.
             idempotency_key: Makes the call safe to repeat, also from another process. For 24 hours,
                 a repeat is not applied, and gets the first index and result, or its rejection.
-                While the group remembers 500,000 keys, a new one raises `Offline`.
+                While the group remembers 500,000 keys, a new one raises `Offline`. `ConsensusConfig` can
+                change both limits.
 
         Returns:
             The command's log index, with the state machine's result as ``.result``.
@@ -470,11 +471,12 @@ class Group(Generic[C, Q, R]):
         return await finish_key_rotation(self._running)
 
     async def reconfigure(self, **values: Unpack[Changes]) -> ConsensusConfig:
-        """Change timeouts or ``max_voters`` on every member, through the log. Any member may call this.
+        """Change timeouts or limits on every member, through the log. Any member may call this.
 
         It takes ``heartbeat_interval``, ``heartbeat_jitter``, ``max_missed_heartbeats``,
-        ``election_timeout``, ``election_timeout_jitter``, ``forward_timeout``, ``query_timeout`` and
-        ``max_voters``, as `ConsensusConfig` does. One that is omitted keeps its value. The change
+        ``election_timeout``, ``election_timeout_jitter``, ``forward_timeout``, ``query_timeout``,
+        ``max_voters``, ``max_idempotency_keys`` and ``idempotency_period``,
+        as `ConsensusConfig` does. One that is omitted keeps its value. The change
         survives restarts and reaches members that are offline or join later. The group id stays, so
         every node must keep declaring the original values.
 

@@ -85,6 +85,11 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
     "leases": ("Leases of a KeyValue machine.", lambda group: group.leases),
     "state_bytes": ("Size of a KeyValue store.", lambda group: group.state_bytes),
     "quota_bytes": ("Size from which it refuses to grow.", lambda group: group.quota_bytes),
+    "idempotency_keys": ("Idempotency keys remembered.", lambda group: group.idempotency_keys),
+    "max_idempotency_keys": (
+        "Number from which new ones are refused.",
+        lambda group: group.settings.get("max_idempotency_keys"),
+    ),
 }
 
 #: The counters without labels, by the name of their field in the node's activity.

@@ -89,16 +89,25 @@ class Timeouts(msgspec.Struct, frozen=True, array_like=True):
     query_timeout: _Positive
 
 
+class KeyLimits(msgspec.Struct, frozen=True, array_like=True):
+    """How many idempotency keys a group remembers, and for how many milliseconds of log time."""
+
+    count: Annotated[int, msgspec.Meta(ge=1, le=10**7)]
+    period_ms: Annotated[int, msgspec.Meta(ge=1000, le=10**10)]
+
+
 class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The settings that all members must agree on and that are not part of the group id.
 
     The leader promotes no learner beyond `max_voters`. With `reset_on_state_loss`, a volatile group whose
     majority lost its log bootstraps again instead of blocking. `timeouts` is None until first reconfigured.
+    `key_limits` is None for the defaults.
     """
 
     max_voters: Annotated[int, msgspec.Meta(ge=1)]
     reset_on_state_loss: bool
     timeouts: Timeouts | None = None
+    key_limits: KeyLimits | None = None
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):

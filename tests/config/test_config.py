@@ -147,7 +147,8 @@ def test_invalid_variable_is_refused_with_its_name(variable: str, value: str, me
 def test_every_consensus_parameter_can_be_set() -> None:
     settable = {field.name for field in msgspec.structs.fields(ConsensusSection)}
     assert settable == {field.name for field in fields(ConsensusConfig)}
-    assert {*Timeouts.__struct_fields__, "max_voters"} == set(SETTINGS) < settable
+    limits = {"max_voters", "max_idempotency_keys", "idempotency_period"}
+    assert {*Timeouts.__struct_fields__, *limits} == set(SETTINGS) < settable
 
 
 def test_list_of_paths_in_file_is_relative_to_the_file(path: Path) -> None:

@@ -114,7 +114,7 @@ def _details(group: GroupReport) -> list[tuple[str, object]]:
         ("cluster id", group.cluster_id[:10] or "none (not bootstrapped)"),
         ("storage", group.kind or "unknown"),
         ("components", format_components(group.components)),
-        ("in force", ", ".join(f"{name}={value:g}" for name, value in group.settings.items())),
+        ("in force", ", ".join(f"{name}={value:.10g}" for name, value in group.settings.items())),
     ]
     fields += [("clients", f"{count} {name}") for name, count in group.client_names.items()]
     fields += [
@@ -238,11 +238,11 @@ def _parse_changes(
 )
 @json_option
 async def reconfigure(operator: Operator, changes: dict[str, float], as_json: bool) -> None:
-    """Change timeouts or max_voters on every member, and print the values in force.
+    """Change timeouts or limits on every member, and print the values in force.
 
     Durations are in seconds. The change is stored in the log and survives restarts. Leave the nodes'
     configuration files as they are, because the values there are part of the group id.
     """
     settings = await operator.reconfigure(**changes)
-    table = format_table((name, f"{value:g}") for name, value in settings.items())
+    table = format_table((name, f"{value:.10g}") for name, value in settings.items())
     print_result(settings, table, as_json=as_json)

@@ -160,7 +160,9 @@ def _rank_key(member: Member) -> tuple[int, bytes]:
 def _initial_settings(core: Core) -> GroupSettings:
     """Return the proposer's own settings, with room for every voter that a peer expects."""
     max_voters = max(core.parameters.max_voters, _expected_voters(core))
-    return GroupSettings(max_voters, core.parameters.reset_on_state_loss)
+    return GroupSettings(
+        max_voters, core.parameters.reset_on_state_loss, key_limits=core.parameters.key_limits
+    )
 
 
 def _may_cluster_exist(core: Core) -> bool:

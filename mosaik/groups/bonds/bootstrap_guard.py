@@ -264,11 +264,9 @@ class BootstrapGuard:
 
     def _compare_settings(self, settings: GroupSettings) -> None:
         consensus = self._config.consensus
-        recorded = {
-            "max_voters": settings.max_voters,
-            "on_state_loss": "reset" if settings.reset_on_state_loss else "block",
-        }
-        for name, value in recorded.items():
+        recorded = consensus.with_settings(settings)
+        for name in ("max_voters", "on_state_loss", "max_idempotency_keys", "idempotency_period"):
+            value = getattr(recorded, name)
             if (own := getattr(consensus, name)) != value:
                 text = f"{name} is {own!r} on this node and {value!r} in the group's log; using {value!r}"
                 self._warn_once(name, text)

@@ -34,4 +34,4 @@ class VersionRange(NamedTuple):
 #: The range of a peer that states none.
 FIRST: Final = VersionRange(1, 1)
 #: The range of this release. Versions 1 and 2 were never released.
-SUPPORTED: Final = VersionRange(3, 3)
+SUPPORTED: Final = VersionRange(4, 4)

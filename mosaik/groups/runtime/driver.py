@@ -434,7 +434,7 @@ class Driver:
             return
         self._settings = settings, timeouts
         port, declared = self._port, self._port.config.consensus
-        recorded = replace(settings or declared.settings(), timeouts=timeouts)
+        recorded = replace(settings or declared.with_settings(None).settings(), timeouts=timeouts)
         previous, port.settings = port.settings, declared.with_settings(recorded)
         if port.settings.settings().timeouts == previous.settings().timeouts:
             return

@@ -79,7 +79,7 @@ class CorePort:
         self.log_io: LogIO | None = None
         self.view: View | None = None
         self.leadership: LeaderTerm | None = None
-        self.settings = config.consensus
+        self.settings = config.consensus.with_settings(None)
         self.inbox: list[Input] = []
         self.has_requests = False
         self.housekeeping_due = -inf

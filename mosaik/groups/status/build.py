@@ -101,6 +101,7 @@ def build_report(running: RunningGroup) -> GroupReport:
         leases=machine.lease_count if isinstance(machine, KeyValue) else None,
         state_bytes=usage.size if usage else None,
         quota_bytes=usage.quota if usage else None,
+        idempotency_keys=running.host.count_keys(),
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )

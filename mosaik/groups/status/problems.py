@@ -20,6 +20,9 @@ from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
 _RECONNECT: Final = "Start it or repair the network."
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
+_MORE_KEYS: Final = (
+    "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
+)
 
 #: The severity, message and remedy of each problem, by its code.
 CATALOG: Final = {
@@ -111,6 +114,16 @@ CATALOG: Final = {
         "Checking or restoring the files that a restart needs failed with {error}.",
         "Check the data directory and the snapshot store before you stop the node. Its log has the "
         "error.",
+    ),
+    "idempotency_keys_full": (
+        "critical",
+        "The group remembers {count:,} idempotency keys and its limit is {limit:,}, so it refuses new ones.",
+        _MORE_KEYS,
+    ),
+    "idempotency_keys_nearly_full": (
+        "warning",
+        "The group remembers {count:,} idempotency keys, and will refuse new ones at {limit:,}.",
+        _MORE_KEYS,
     ),
     "suspect_tail": (
         "warning",
@@ -309,6 +322,10 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
             yield problem("quorum_at_risk", None, **counts)
     if report.quota_bytes and (report.state_bytes or 0) >= report.quota_bytes:
         yield problem("quota_reached", size=report.state_bytes, quota=report.quota_bytes)
+    limit = running.host.applier.sessions.keys.limits.count
+    if (count := report.idempotency_keys) >= 0.8 * limit:
+        code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
+        yield problem(code, count=count, limit=limit)
     for member in report.members:
         yield from _member_problems(running, member, report)
 

@@ -179,6 +179,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         leases: The number of leases, or None unless the machine is a `KeyValue`.
         state_bytes: The size of a `KeyValue` store, or None for another machine.
         quota_bytes: The size from which that store refuses to grow, or 0 if there is no limit.
+        idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
         events: The newest events, oldest first.
         activity: Cumulative counters and latencies.
         problems: What is wrong, the critical problems first. Empty if the group is healthy.
@@ -223,6 +224,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     leases: int | None = None
     state_bytes: int | None = None
     quota_bytes: int | None = None
+    idempotency_keys: int = 0
     events: tuple[EventReport, ...] = ()
     activity: ActivityReport = ActivityReport()
     problems: tuple[Problem, ...] = ()

@@ -39,6 +39,7 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, CodecError, CommandFailed, Rejected, VersionNotInForce
 from mosaik.groups.runtime.activity import CommandCounts
+from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
@@ -238,7 +239,7 @@ class Applier:
         self._term, self.applied, self.checksum = last
         self._metadata, self._time_ms = metadata, metadata.time_ms
         self.version = metadata.machine.version
-        self.sessions.load(sessions)
+        self.sessions.load(sessions, limits_after(metadata))
 
     def rewind(self) -> None:
         """Forget the applied entries and the sessions, but do not call the machine."""
@@ -316,8 +317,7 @@ class Applier:
             if isinstance(head, _Commands):
                 results = self._apply_commands(head, chunk_start + SLICE)
             else:
-                self._apply_other(head)
-                results = [None]
+                results = self._apply_other(head)
             if results:
                 self._on_applied(first, head.term, results)
             now = time.perf_counter()
@@ -360,17 +360,22 @@ class Applier:
         self._term, self._time_ms = chunk.term, chunk.times_ms[count - 1]
         return results
 
-    def _apply_other(self, entry: Entry[Any]) -> None:
+    def _apply_other(self, entry: Entry[Any]) -> list[Any]:
+        """Apply an entry that is no command. Return no result if that needs another call."""
+        metadata = advance_metadata(self._metadata, entry)
+        if not self.sessions.keys.change_limits(limits_after(metadata), entry.time_ms):
+            return []
         if starts_cluster(self._metadata, entry.index):
             self._start_cluster(entry)
         if (record := machine_record_of(entry)) is not None:
             self._activate(record, entry.index)
         self._buffer.popleft()
-        self._metadata = advance_metadata(self._metadata, entry)
+        self._metadata = metadata
         self.version = self._metadata.machine.version
         self.applied_bytes += len(entry.sealed)
         self.applied, self.checksum = entry.index, entry.checksum
         self._term, self._time_ms = entry.term, entry.time_ms
+        return [None]
 
     def _fill_buffer(self) -> bool:
         """Take the next entries from memory. Otherwise start a read, and return False."""

@@ -190,6 +190,10 @@ class MachineHost:
         core = self._port.core
         return 0 if core is None else core.log_time(self._loop.time())
 
+    def count_keys(self) -> int:
+        """Return the number of idempotency keys that have not expired by now."""
+        return self.applier.sessions.keys.count(self._log_time())
+
     def _catch_up(self) -> Pending[int]:
         return self.requests.catch_up()
 

@@ -1,13 +1,16 @@
 """The replicated table of idempotency keys, which recognizes a command that another session has sent.
 
-A key is remembered for exactly `SESSION_MS` of log time. Expired records are removed a few at a time, so
-that many of them do not stall the event loop. No outcome depends on how many have been removed.
+A key is remembered for exactly the group's period of log time. Expired records are removed a few at a time,
+so that many of them do not stall the event loop. No outcome depends on how many have been removed.
 
-The table holds hashes, so `MAX_KEYS` and the limits on results bound its bytes. Whether it is full must
+The limits are those of the last applied configuration entry, so a replay decides as the first run did.
+
+The table holds hashes, so their count and the limits on results bound its bytes. Whether it is full must
 not depend on the size of results, which may differ between versions of the machine's code.
 """
 
-from collections import OrderedDict
+from bisect import bisect_left
+from collections import OrderedDict, deque
 from typing import Final
 
 from blake3 import blake3
@@ -15,16 +18,31 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mosaik.errors import IdempotencyConflict, Rejected
+from mosaik.primitives.hard_state import SnapshotMetadata
+from mosaik.primitives.membership import GroupSettings, KeyLimits
 from mosaik.primitives.session_header import KEY_SIZE, SessionHeader
 
-#: How long a key or an unused session is kept, in milliseconds of log time: one day.
+#: How long an unused session is kept, and by default a key, in milliseconds of log time: one day.
 SESSION_MS: Final = 24 * 60 * 60 * 1000
+#: The default count. Both defaults are part of the log format.
 MAX_KEYS: Final = 500_000
 #: A result is dropped once newer ones have this many bytes. Sessions and keys each have this limit.
 MAX_RESULT_BYTES: Final = 4 * 1024 * 1024
 #: A result up to this size is exempt from that limit, and stays as long as its key.
 _SMALL_RESULT: Final = 256
 _EXPIRED_AT_ONCE: Final = 16
+
+
+def limits_in(settings: GroupSettings | None) -> KeyLimits:
+    """Return the limits of a group whose log records ``settings``."""
+    if settings is None or settings.key_limits is None:
+        return KeyLimits(MAX_KEYS, SESSION_MS)
+    return settings.key_limits
+
+
+def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
+    """Return the limits for the entry that follows those of ``metadata``."""
+    return limits_in(metadata.configs[-1][1].settings if metadata.configs else None)
 
 
 def scoped_key(header: SessionHeader) -> bytes:
@@ -49,8 +67,11 @@ class KeyRecord(Struct, frozen=True, array_like=True, tag=2, gc=False):
 class KeyTable:
     """The idempotency keys in use, from the oldest to the newest."""
 
-    def __init__(self) -> None:
+    def __init__(self, limits: KeyLimits | None) -> None:
+        self.limits = limits or limits_in(None)
         self._records: OrderedDict[bytes, KeyRecord] = OrderedDict()
+        #: One time per record, ascending. It tells how many have expired without removing them.
+        self._times = deque[int]()
         #: The sizes of the results that are not small, and their sum.
         self._large: OrderedDict[bytes, int] = OrderedDict()
         self._large_bytes = 0
@@ -61,17 +82,43 @@ class KeyTable:
         # No record is ever moved, so the underlying dict has the same order. It is ten times faster.
         return list(dict[bytes, KeyRecord].values(self._records))
 
+    def count(self, time_ms: int) -> int:
+        """Return the number of keys that have not expired."""
+        return len(self._times) - bisect_left(self._times, time_ms - self.limits.period_ms)
+
+    def change_limits(self, limits: KeyLimits, time_ms: int) -> bool:
+        """Put limits in force, or do a part of the work and return False.
+
+        A longer period would revive the expired records that this replica happens to hold, so those are
+        removed first.
+        """
+        if limits.period_ms > self.limits.period_ms:
+            self.expire(time_ms)
+            if self._times and self._has_expired(self._times[0], time_ms):
+                return False
+        self.limits = limits
+        self.expires_after = 0
+        return True
+
+    def _has_expired(self, used_ms: int, time_ms: int) -> bool:
+        return time_ms - used_ms > self.limits.period_ms
+
+    def _is_full(self, time_ms: int) -> bool:
+        most = self.limits.count
+        return len(self._times) >= most and not self._has_expired(self._times[-most], time_ms)
+
     def find(self, hashes: bytes, time_ms: int) -> KeyRecord | Rejected | None:
         """Return the first use of a key, or why it is refused, or None if its command must be applied."""
         self.expire(time_ms)
         record = self._records.get(hashes[:KEY_SIZE])
-        if record is not None and time_ms - record.time_ms > SESSION_MS:
+        if record is not None and self._has_expired(record.time_ms, time_ms):
             self._remove(hashes[:KEY_SIZE])
-            return None
-        if record is None and len(self._records) >= MAX_KEYS:
+            record = None
+        if record is None and self._is_full(time_ms):
             return KeysFull(
-                f"not applied: the group already remembers {MAX_KEYS} idempotency keys of the last "
-                "24 hours. Retry when older keys have expired, or execute the command without a key"
+                f"not applied: the group already remembers {self.limits.count} idempotency keys of the "
+                f"last {self.limits.period_ms // 1000} s. Retry when older keys have expired, or raise "
+                "max_idempotency_keys with `mosaik reconfigure`"
             )
         if record is not None and record.hashes != hashes:
             return IdempotencyConflict(
@@ -83,6 +130,7 @@ class KeyTable:
     def add(self, record: KeyRecord) -> None:
         key, size, large = record.hashes[:KEY_SIZE], len(record.result), self._large
         self._records[key] = record
+        self._times.append(record.time_ms)
         if size > _SMALL_RESULT:
             large[key] = size
             self._large_bytes += size
@@ -95,13 +143,14 @@ class KeyTable:
         records, least = self._records, max(0, len(self._records) - _EXPIRED_AT_ONCE)
         while len(records) > least:
             key, record = next(iter(records.items()))
-            if time_ms - record.time_ms <= SESSION_MS:
-                self.expires_after = record.time_ms + SESSION_MS
+            if not self._has_expired(record.time_ms, time_ms):
+                self.expires_after = record.time_ms + self.limits.period_ms
                 return
             self._remove(key)
         if not records:
-            self.expires_after = time_ms + SESSION_MS
+            self.expires_after = time_ms + self.limits.period_ms
 
     def _remove(self, key: bytes) -> None:
         del self._records[key]
+        self._times.popleft()  # Only expired records are removed, and any expired time stands for one.
         self._large_bytes -= self._large.pop(key, 0)

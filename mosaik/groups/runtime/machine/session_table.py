@@ -54,6 +54,7 @@ from mosaik.groups.runtime.machine.idempotency import (
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.access import Access, access_codec
+from mosaik.primitives.membership import KeyLimits
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp
 
@@ -148,6 +149,7 @@ class SessionTable:
 
     Attributes:
         epoch: The epoch for the headers of a new session. It is 0 until a cluster has started.
+        keys: The idempotency keys.
         access: The revoked names. A change replaces the object.
         observers: By session id and caller, a function that gets the first sequence number, the first
             index and the original results of commands when they are applied. It is not replicated.
@@ -169,19 +171,19 @@ class SessionTable:
     def export(self) -> list[SessionState]:
         """Return a copy of the table."""
         sessions = map(Session.copy, self._sessions.values())
-        return [_Epochs(self.epoch, self._horizon), *sessions, *self._keys.export(), self.access]
+        return [_Epochs(self.epoch, self._horizon), *sessions, *self.keys.export(), self.access]
 
-    def load(self, rows: Iterable[SessionState]) -> None:
-        """Replace the table with one from `export`."""
+    def load(self, rows: Iterable[SessionState], limits: KeyLimits | None = None) -> None:
+        """Replace the table with one from `export`, which had these limits for its keys."""
         self.epoch = self._horizon = self._result_bytes = 0
         #: All sessions, and those that may have results. Both start with the least recently used.
         self._sessions: OrderedDict[int, Session] = OrderedDict()
         self._with_results: OrderedDict[int, Session] = OrderedDict()
-        self._keys = KeyTable()
+        self.keys = KeyTable(limits)
         self.access = Access()
         for row in rows:
             if isinstance(row, KeyRecord):
-                self._keys.add(row)
+                self.keys.add(row)
             elif isinstance(row, Session):
                 self._sessions[row.id] = self._with_results[row.id] = row.copy()
                 self._result_bytes += size_of_row(row)
@@ -244,7 +246,7 @@ class SessionTable:
             cached = session.results[-age]
             result = self.codec.decode(cached) if isinstance(cached, bytes) else cached
             return CachedResult(session.indices[-age], result)
-        known = self._keys.find(scoped_key(header), time_ms) if header.key else None
+        known = self.keys.find(scoped_key(header), time_ms) if header.key else None
         if known is None:
             return None
         if isinstance(known, Rejected):
@@ -286,7 +288,7 @@ class SessionTable:
             self._cache(session, indices, cached, _length(cached))
         if header.key:
             encoded = known[0] if known else self.codec.encode(results[0])
-            self._keys.add(KeyRecord(scoped_key(header), time_ms, index, encoded))
+            self.keys.add(KeyRecord(scoped_key(header), time_ms, index, encoded))
         if (observer := self.observers.get((header.session, header.caller))) is not None:
             observer(header.sequence, index, results)
 
@@ -303,8 +305,8 @@ class SessionTable:
         oldest = time_ms - SESSION_MS
         while len(sessions) > MAX_SESSIONS or next(iter(sessions.values())).last_used < oldest:
             self._end_oldest()
-        if time_ms > self._keys.expires_after:
-            self._keys.expire(time_ms)
+        if time_ms > self.keys.expires_after:
+            self.keys.expire(time_ms)
 
     def _end_oldest(self) -> None:
         _, session = self._sessions.popitem(last=False)

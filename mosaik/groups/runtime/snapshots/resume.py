@@ -32,6 +32,7 @@ from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.errors import ApplyError, InvalidSnapshot, SnapshotUnavailable, StorageMismatch
 from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
 from mosaik.groups.runtime.machine.apply import READ_BYTES, AnyMachine
+from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.groups.runtime.machine.session_table import (
     SessionState,
     SessionTable,
@@ -102,7 +103,8 @@ async def find_resume_point(
             return "the node has no snapshot store"
         try:
             await archive.verify(snapshot)
-            scan.sessions.load(await contents.read_sessions(machine, archive, snapshot))
+            rows = await contents.read_sessions(machine, archive, snapshot)
+            scan.sessions.load(rows, limits_after(snapshot.metadata))
         except (InvalidSnapshot, SnapshotUnavailable, OSError) as error:
             return f"the sessions cannot be read from the snapshot: {error}"
     while scan.index < last.index:
@@ -167,6 +169,10 @@ class _Scan:
             if starts_cluster(self.metadata, entry.index):
                 self.sessions.start_cluster(entry.time_ms)
             self.metadata = advance_metadata(self.metadata, entry)
+            if entry.kind is EntryKind.CONFIG:
+                limits = limits_after(self.metadata)
+                while not self.sessions.keys.change_limits(limits, entry.time_ms):
+                    pass
             header = entry.session if entry.kind is EntryKind.COMMAND else None
             if header and self.sessions.admit(header, entry.index, entry.time_ms) is None:
                 self.sessions.record(header, entry.index, entry.time_ms, [None], {0: b""})

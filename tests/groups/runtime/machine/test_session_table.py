@@ -23,6 +23,7 @@ from mosaik.machines import Counter, Machine, command
 from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
+from mosaik.primitives.membership import KeyLimits
 from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp, unwrap, wrap
 
 
@@ -142,7 +143,7 @@ def test_key_is_bound_to_its_command_for_exactly_a_day(replica: Replica) -> None
 def test_full_table_refuses_new_keys_and_drops_only_large_results(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(idempotency, "MAX_KEYS", 3)
+    replica.table.load((), KeyLimits(3, SESSION_MS))
     monkeypatch.setattr(idempotency, "MAX_RESULT_BYTES", 1000)
     calls = [("a", 1), ("b", 1000), ("c", 1000), ("d", 1)]
     *_, refused = (replica.send(1, n, size, key=key) for n, (key, size) in enumerate(calls, 1))
@@ -151,6 +152,18 @@ def test_full_table_refuses_new_keys_and_drops_only_large_results(
     assert [each.result for each in repeats] == [bytes(1), UnavailableResult(b""), bytes(1000)]
     replica.time_ms = SESSION_MS + 1
     assert replica.send(1, 5, key="d") == bytes(1)
+
+
+def test_lower_count_forgets_no_key_and_does_not_count_expired_ones(replica: Replica) -> None:
+    for n in range(1, 201):
+        replica.send(1, n, key=str(n))
+    assert replica.table.keys.change_limits(KeyLimits(1, 1000), 0)
+    assert replica.send(2, 1, key="1") == CachedResult(1, bytes(1))
+    assert isinstance(replica.send(2, 2, key="new").result, KeysFull)
+    replica.time_ms = 1001
+    assert replica.send(2, 3, key="new") == bytes(1)
+    assert isinstance(replica.send(2, 4, key="200").result, KeysFull)
+    assert replica.table.keys.count(1001) == 1
 
 
 def test_expired_keys_are_removed_a_few_at_a_time_and_are_never_found(replica: Replica) -> None:

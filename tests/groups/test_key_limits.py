@@ -1,0 +1,88 @@
+"""The limits of idempotency keys as settings of a group."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import ConsensusConfig, Network, Offline
+from mosaik.cli import main as mosaik
+from mosaik.machines import Counter
+from tests.client.processes import with_clients
+from tests.groups.fakes import KEY
+from tests.groups.test_group import CounterGroup
+from tests.groups.test_session import add, start, value
+
+
+@asynccontextmanager
+async def joined(directory: Path, **limits: Any) -> AsyncGenerator[CounterGroup]:
+    config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01, **limits)
+    async with Network("limits", data_dir=directory) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(config)
+        async with builder.with_state_machine(Counter()).with_log_storage("sqlite").join() as group:
+            await group.when().online()
+            yield group
+
+
+async def use(group: CounterGroup, keys: str) -> list[str]:
+    """Execute a command for each letter, and return the group's problems."""
+    for key in keys:
+        await group.execute(Counter.Increment(1), idempotency_key=key)
+    return [each.code for each in (await group.inspect()).problems]
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_limit_is_reported_early_and_entries_replay_under_their_own(
+    tmp_path: Path, has_snapshot: bool
+) -> None:
+    async with joined(tmp_path, max_idempotency_keys=5) as group:
+        assert await use(group, "abc") == []
+        assert await use(group, "d") == ["idempotency_keys_nearly_full"]
+        if has_snapshot:
+            await group.snapshot()
+        assert await use(group, "e") == ["idempotency_keys_full"]
+        with pytest.raises(Offline, match="max_idempotency_keys"):
+            await use(group, "f")
+        await group.reconfigure(max_idempotency_keys=100)
+        assert await use(group, "g") == []
+    async with joined(tmp_path) as group:
+        assert group.settings.max_idempotency_keys == 100
+        assert (await group.execute(Counter.Increment(0))).result == 6
+        assert (await group.inspect()).idempotency_keys == 6
+
+
+def test_longer_period_keeps_live_keys_and_revives_no_expired_one() -> None:
+    with with_clients() as (cluster, _):
+        node = cluster.followers[0]
+        cluster.finish(start(cluster, node, lambda it: it.reconfigure(idempotency_period=3)))
+        for task in [add(cluster, node, 1, idempotency_key=str(n)) for n in range(100)]:
+            cluster.finish(task)
+        cluster.run_for(4)
+        assert cluster.finish(start(cluster, node, lambda it: it.inspect())).idempotency_keys == 0
+        cluster.finish(add(cluster, node, 1, idempotency_key="live"))
+        cluster.finish(start(cluster, node, lambda it: it.reconfigure(idempotency_period=600)))
+        cluster.run_for(4)
+        assert cluster.finish(add(cluster, node, 1, idempotency_key="live")).result == 101
+        assert cluster.finish(add(cluster, node, 1, idempotency_key="99")).result == 102
+        cluster.restart(node)
+        assert [value(cluster, each) for each in cluster.nodes] == [102] * 3
+
+
+@pytest.mark.slow
+def test_forced_cluster_keeps_the_limits_of_the_bootstrap(tmp_path: Path) -> None:
+    async def period(**limits: Any) -> float:
+        async with joined(tmp_path, **limits) as group:
+            await use(group, "a")
+            return group.settings.idempotency_period
+
+    asyncio.run(period(idempotency_period=10**6))
+    url = f"sqlite://{tmp_path}/sqlite.db"
+    plan = str(tmp_path / "plan.json")
+    assert mosaik(["recover", "plan", url, "-o", plan]) == 0
+    assert mosaik(["recover", "apply", plan, url, "--yes"]) == 0
+    assert asyncio.run(period()) == 10**6
