@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from mosaik.discovery.node_tickets import NodeTickets
     from mosaik.etcd.server import EtcdServer
     from mosaik.groups import Group, Groups
+    from mosaik.groups.key_uses import KeyUses
     from mosaik.groups.status.roster import Roster
     from mosaik.machines import StateMachine
     from mosaik.monitoring import Monitor
@@ -252,7 +253,9 @@ class Network:
         if running.streams is None:
             from mosaik.streams import Streams, wire
 
-            running.streams = Streams(running.discovery, running.configured_validators)
+            running.streams = Streams(
+                running.discovery, running.configured_validators, running.key_uses
+            )
             running.resources.push_async_callback(running.streams.close)
             self.register(wire.PROTOCOL, running.streams.accept)
         return running.streams
@@ -548,6 +551,7 @@ class _GroupsNode:
         self.snapshots: Final = network.config.snapshots.settings()
         self._discovery = running.discovery
         self.badges: Final = running.discovery.badges
+        self.key_uses: Final = running.key_uses
         self.accept: Final = handlers.add
         self.bootstrap_status: Final = running.discovery.bootstrap_status
         self.neighbours: Final = running.discovery.neighbours
@@ -605,6 +609,12 @@ class _Running:
         from mosaik.groups.status.roster import Roster
 
         return Roster()
+
+    @cached_property
+    def key_uses(self) -> KeyUses:
+        from mosaik.groups.key_uses import KeyUses
+
+        return KeyUses()
 
     @property
     def configured_validators(self) -> list[TicketValidator]:

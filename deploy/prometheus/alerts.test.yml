@@ -201,6 +201,22 @@ tests:
               summary: "A group on a has used 80% of its idempotency keys"
               description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 
+  - name: MosaikOldKeyInUse
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="old_key_in_use",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="old_key_in_use",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikOldKeyInUse
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: old_key_in_use, severity: warning}
+            exp_annotations:
+              summary: "A retired key still opens a group or stream on a"
+              description: "The node's status lists them. Finish their rotation, or close them."
+
   - name: MosaikSnapshotsFailing
     interval: 15s
     input_series:

@@ -107,6 +107,14 @@ groups:
           summary: "A group on {{ $labels.instance }} has used 80% of its idempotency keys"
           description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 
+      - alert: MosaikOldKeyInUse
+        expr: mosaik_problems{code="old_key_in_use"} > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A retired key still opens a group or stream on {{ $labels.instance }}"
+          description: "The node's status lists them. Finish their rotation, or close them."
+
       - alert: MosaikSnapshotsFailing
         expr: mosaik_problems{code=~"snapshot_failed|snapshot_stalled"} > 0
         for: 15m

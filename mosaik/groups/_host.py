@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from mosaik.discovery import BootstrapStatus
+from mosaik.groups.key_uses import KeyUses
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
@@ -53,6 +54,8 @@ class HostNode(Protocol):
     def restore_files(self) -> list[Path]:
         """See `Identity.restore_files`."""
         ...
+    @property
+    def key_uses(self) -> KeyUses: ...
 
     def entry(self) -> SignedPeerEntry: ...
 

@@ -463,7 +463,8 @@ class Group(Generic[C, Q, R]):
             The members that were removed.
 
         Raises:
-            GroupError: This node has no new key, or the voters that have it are no quorum.
+            GroupError: This node has no new key, or the voters that have it are no quorum. Or a member has a
+                collection, stream or other group that must leave the old key first; the error lists them.
             OutcomeUnknown: The key is retired, but a removal was not confirmed. Repeat the call.
             StorageUnavailable: The store is not open, or the data directory cannot be written.
         """

@@ -69,7 +69,16 @@ class GroupKey:
         ConfigError: ``secret`` is not 32 bytes long, or is all zeros.
     """
 
-    __slots__ = ("_previous", "_secret", "fingerprint", "generation", "is_public", "lineage")
+    __slots__ = (
+        "_previous",
+        "_secret",
+        "derived_from",
+        "fingerprint",
+        "generation",
+        "is_public",
+        "lineage",
+        "name",
+    )
 
     def __init__(self, secret: bytes) -> None:
         if len(secret) != DIGEST_SIZE:
@@ -85,6 +94,10 @@ class GroupKey:
         """The number of keys that came before this one."""
         self.is_public = False
         """True for a key from `from_validator`, which others may be able to compute."""
+        self.derived_from: tuple[Digest, ...] = ()
+        """The lineages of the keys that led here by `derive`, the original first. `reveal` omits them."""
+        self.name = ""
+        """The name that was passed to `derive`, if any. `reveal` omits it."""
         self._previous: Self | None = None
 
     @classmethod
@@ -129,7 +142,10 @@ class GroupKey:
         """This key alone, followed by the previous key during a rotation."""
         if self._previous is None:
             return (self,)
-        return self._assemble(self._secret, self.lineage, self.generation), self._previous
+        alone = self._assemble(self._secret, self.lineage, self.generation)
+        alone.derived_from = self.derived_from
+        alone.name = self.name
+        return alone, self._previous
 
     def successor(self) -> Self:
         """Return a new random key for the same group, together with this key as its previous one.
@@ -155,7 +171,10 @@ class GroupKey:
         secret = hmac.digest(self._secret, _DERIVED + label, "sha256")
         previous = self._previous and self._previous.derive(name)
         lineage = Digest.hash(_DERIVED, self.lineage, label)
-        return self._assemble(secret, lineage, self.generation, previous, is_public=self.is_public)
+        key = self._assemble(secret, lineage, self.generation, previous, is_public=self.is_public)
+        key.derived_from = (*self.derived_from, self.lineage)
+        key.name = name
+        return key
 
     def issue(
         self,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
@@ -21,6 +22,7 @@ from mosaik.groups.clients.wire import PROTOCOL as CLIENT_PROTOCOL
 from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
+from mosaik.groups.key_uses import KeyUse
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
@@ -139,6 +141,8 @@ class Groups:
             )
             self._active[config.group_id] = _machines[id(machine)] = running
             self._roster.add(running)
+            self._list_keys(config.group_id)
+            config.keys.watch(partial(self._list_keys, config.group_id))
             self._spreader.on_joined()
         else:
             _require_same(running, config, machine, storage)
@@ -148,11 +152,18 @@ class Groups:
         """Return the ticket validators of all groups that run on this node."""
         return [each for running in self._active.values() for each in running.config.auth]
 
+    def _list_keys(self, group: Digest) -> None:
+        if (running := self._active.get(group)) is not None:
+            config = running.config
+            name = f"{config} ({config.key.name})" if config.key.name else str(config)
+            self._node.key_uses.set(group, KeyUse(name, config.keys.accepted))
+
     def _on_ended(self, running: RunningGroup) -> None:
         self._roster.on_ended(running)
         self._clients.on_ended(running)
         if self._active.get(running.config.group_id) is running:
             del self._active[running.config.group_id]
+            self._node.key_uses.discard(running.config.group_id)
 
     def _on_poisoned(self, reporter: RunningGroup, error: StoragePoisoned) -> None:
         """Make every group release a poisoned store. It cannot be reopened while one holds it."""

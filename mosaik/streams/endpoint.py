@@ -24,6 +24,7 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik._util.pacing import Budget
 from mosaik.discovery import Discovery
 from mosaik.errors import DialError, InvalidTicket, LinkClosed, MosaikError, StreamClosed
+from mosaik.groups.key_uses import KeyUse, KeyUses
 from mosaik.groups.results import Watch
 from mosaik.primitives.encoding.schema import describe_shape
 from mosaik.primitives.ids import Digest, PeerId
@@ -48,7 +49,8 @@ log = logging.getLogger("mosaik.streams")
 class StreamNode:
     """What the producers and consumers of one node share."""
 
-    def __init__(self, discovery: Discovery) -> None:
+    def __init__(self, discovery: Discovery, key_uses: KeyUses) -> None:
+        self.key_uses: Final = key_uses
         self.discovery: Final = discovery
         self.peer: Final = discovery.me().peer
         self.loop: Final = asyncio.get_running_loop()
@@ -95,8 +97,9 @@ class Endpoint(ABC):
         self.size = self.missed = self.errors = 0
         self._unwatch = watch_validators(settings.validators, self._on_keys_changed)
         node.endpoints[self] = None
-        if settings.key.lineage is not None:
-            node.discovery.badges.add(settings.key.lineage)
+        if (key := settings.key.source) is not None:
+            node.discovery.badges.add(key.lineage)
+            node.key_uses.set(self, KeyUse(f"stream {settings.name}", (key,)))
 
     @abstractmethod
     def channels(self) -> Iterable[Channel]: ...
@@ -132,8 +135,9 @@ class Endpoint(ABC):
         self._unwatch()
         if self in self.node.endpoints:
             del self.node.endpoints[self]
-            if self.settings.key.lineage is not None:
-                self.node.discovery.badges.remove(self.settings.key.lineage)
+            if (key := self.settings.key.source) is not None:
+                self.node.discovery.badges.remove(key.lineage)
+                self.node.key_uses.discard(self)
 
     def stats(self) -> StreamStats:
         items, buffered = self.totals()

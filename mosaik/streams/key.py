@@ -30,7 +30,7 @@ class StreamKey:
                 "opens no stream. Create a key for the stream with GroupKey.generate()"
             )
         self.is_public = key is None
-        self.lineage = None if key is None else key.lineage
+        self.source = None if key is None else key.keys[0]
         secret = b"" if key is None else key.keys[0].reveal().encode()
         derived = hmac.digest(secret, b"mosaik stream key 1" + network, "sha512")
         self._cipher, self._proof_key = AESSIV(derived[:32]), derived[32:]

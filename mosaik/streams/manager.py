@@ -11,6 +11,7 @@ from mosaik._util.validation import check_name
 from mosaik.discovery import Discovery
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups.key import GroupKey
+from mosaik.groups.key_uses import KeyUses
 from mosaik.streams import wire
 from mosaik.streams.builder import ConsumerBuilder, ProducerBuilder
 from mosaik.streams.endpoint import StreamNode, close_reason, log
@@ -34,8 +35,10 @@ class Streams:
     node's configuration requires for groups.
     """
 
-    def __init__(self, discovery: Discovery, validators: Sequence[TicketValidator]) -> None:
-        node = self._node = StreamNode(discovery)
+    def __init__(
+        self, discovery: Discovery, validators: Sequence[TicketValidator], key_uses: KeyUses
+    ) -> None:
+        node = self._node = StreamNode(discovery, key_uses)
         self._validators = tuple(validators)
         self._unsubscribe = discovery.subscribe(node.on_peer_changed)
         node.spawn(node.loopback.start(self.accept))

@@ -127,7 +127,9 @@ async def _rotate(
             await groups[1].replace_key(key.derive(LEDGER))
             report("key replaced")
         else:
-            removed = [str(peer) for each in groups for peer in await each.finish_key_rotation()]
+            removed = [
+                str(peer) for each in groups[::-1] for peer in await each.finish_key_rotation()
+            ]
             report("key retired", removed=removed)
 
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from mosaik.discovery import BootstrapStatus
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
+from mosaik.groups.key_uses import KeyUses
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
@@ -90,6 +91,7 @@ class FakeNode:
         self.world = world
         self.secret = SecretKey.generate()
         self.peer = self.secret.peer
+        self.key_uses = KeyUses()
         self.badges: Badges = _Credulous(self.peer)
         self.network_id = world.network
         self.durable = durable

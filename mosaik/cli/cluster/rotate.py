@@ -75,8 +75,8 @@ async def finish(operator: Operator, as_json: bool) -> None:
     """Retire the old key for good, and remove the members that have not proved the new one.
 
     Clients with the old key or its credentials are disconnected. A removed member joins again once
-    it has the new key. The command is refused unless most voters have the new key. If it is
-    interrupted, run it again.
+    it has the new key. The command is refused unless most voters have the new key, and while a
+    member's collections or streams use the old one. If it is interrupted, run it again.
     """
     removed = await operator.finish_key_rotation()
     lines = [f"removed {peer.short}, which has not proved the new key" for peer in removed]

@@ -293,6 +293,8 @@ class StatusReply(_Message, frozen=True, tag=41):
     problems: Annotated[tuple[_Text, ...], Meta(max_length=16)]
     match_indices: Annotated[tuple[tuple[_Id, Count], ...], Meta(max_length=MAX_STATUS_MEMBERS)]
     draining: bool = False
+    #: Some of the sender's groups and streams that keep a rotation of the key from being finished.
+    old_key_uses: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
 
 
 class ClearanceRequest(_Message, frozen=True, tag=31):

@@ -21,8 +21,8 @@ from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, 
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
-from mosaik.groups.status.build import is_connected, proven_key
 from mosaik.groups.status.problems import is_disabled, is_fenced
+from mosaik.groups.status.build import is_connected, old_key_uses, proven_key
 from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
@@ -154,6 +154,7 @@ class FinishKeyRotation(_Operation, frozen=True, tag=20):
 async def finish_key_rotation(running: RunningGroup) -> list[PeerId]:
     """Retire the old key and remove the members without the new one; see `runtime.rotation`."""
     keys = running.config.keys
+    await running.mesh.statuses.probe()  # A slow member may have other uses of the key to report.
     await running.mesh.statuses.refresh()
     new = keys.accepted[0]
     if not new.generation:
@@ -166,6 +167,8 @@ async def finish_key_rotation(running: RunningGroup) -> list[PeerId]:
             f"not proved the new key or cannot write ({', '.join(v.short for v in absent)}). Give "
             'it to those that are yours; if the others are not, see "A key has leaked" in the runbook'
         )
+    if keys.floor < new.generation:
+        _require_no_other_use(running)
     keys.retire_before(new.generation)
     if failure := await running.retired_keys.save():
         raise failure
@@ -183,6 +186,20 @@ async def finish_key_rotation(running: RunningGroup) -> list[PeerId]:
             if _configuration(running).of_peer(unproven[0]) is not None:
                 raise
     return removed
+
+
+def _require_no_other_use(running: RunningGroup) -> None:
+    uses = {running.node.peer: old_key_uses(running)}
+    for bond in running.bonds:
+        reply = running.mesh.statuses.recent(bond.remote)
+        # A thief of the old key must not be able to hold up the rotation.
+        if reply and proven_key(running, bond.remote) == running.config.keys.accepted[0]:
+            uses[bond.remote] = reply.old_key_uses
+    if left := [f"{', '.join(names)} on {peer.short}" for peer, names in uses.items() if names]:
+        raise GroupError(
+            f"the old key would still open {'; '.join(left)}. Give each of them the new key or close "
+            "it, finish the rotation of each collection, and then repeat this"
+        )
 
 
 class Revoke(_Operation, frozen=True, tag=16):

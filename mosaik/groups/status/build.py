@@ -3,6 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Mapping
+from itertools import islice
 from math import inf
 from typing import Final
 
@@ -127,7 +128,15 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         problems=tuple(problem.code for problem in own_problems(running, view)),
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
         draining=running.state.draining.value,
+        old_key_uses=old_key_uses(running),
     )
+
+
+def old_key_uses(running: RunningGroup) -> tuple[str, ...]:
+    """Name what must leave the old key on this node before the group does, as a `StatusReply` can."""
+    new = running.config.keys.accepted[0]
+    names = (each.name for each in running.node.key_uses.before(new) if each.must_precede(new))
+    return tuple(name.encode("unicode_escape")[:64].decode() for name in islice(names, 16))
 
 
 def snapshot_report(snapshot: SnapshotRef, url: str) -> SnapshotReport:

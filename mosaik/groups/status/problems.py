@@ -5,6 +5,7 @@ the store is reported. No message quotes an error, because its text may contain 
 """
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -124,6 +125,11 @@ CATALOG: Final = {
         "warning",
         "The group remembers {count:,} idempotency keys, and will refuse new ones at {limit:,}.",
         _MORE_KEYS,
+    ),
+    "old_key_in_use": (
+        "warning",
+        "This group has left its old key, but on this node that key still opens {uses}.",
+        "Finish the rotation of each group and collection, and reopen each stream with the new key.",
     ),
     "suspect_tail": (
         "warning",
@@ -255,6 +261,11 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("untrusted_store")
     if not running.guard.expects_joins and (logs := running.guard.unserved_logs()):
         yield problem("unserved_logs", groups=format_some([short(each.group) for each in logs]))
+    new, *older = running.config.keys.accepted
+    if not older and (
+        uses := [each.name for each in islice(running.node.key_uses.before(new), 16)]
+    ):
+        yield problem("old_key_in_use", uses=", ".join(uses))
     failures = running.host.failures
     if failures.pending is not None and failures.pending.is_overdue:
         yield problem("command_undecided", index=failures.pending.index, members=failures.blockers)

@@ -15,6 +15,7 @@ from mosaik.errors import ApplyError, GroupMismatch, MosaikError
 from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Groups, SnapshotPolicy
 from mosaik.groups.bonds.wire import PROTOCOL as BONDS
 from mosaik.groups.config import Observer
+from mosaik.groups.key_uses import KeyUses
 from mosaik.machines import Map, NoOp, StateMachine
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.ids import Digest, PeerId
@@ -87,6 +88,7 @@ class _SimHost:
     def __init__(self, transport: SimTransport, discovery: Discovery) -> None:
         self.peer: Final = transport.peer
         self.network_id: Final = NETWORK_ID
+        self.key_uses: Final = KeyUses()
         self.badges: Final = discovery.badges
         self.durable: Final = True
         self.data_dir: Final[Path | None] = None
