@@ -133,6 +133,14 @@ class Discovery:
         """Return the peers with which this node currently has a gossip link."""
         return tuple(self._gossip.neighbours)
 
+    @property
+    def rejoins(self) -> int:
+        """How often this node has reconnected after losing all neighbours. `watch` reports each time.
+
+        It never learns of the peers and entries that came and went meanwhile.
+        """
+        return self._gossip.rejoins
+
     def bootstrap_status(self) -> BootstrapStatus:
         """Return the node's progress in reaching its bootstrap addresses."""
         status = self._dialer.status(self._gossip.neighbours)
@@ -469,6 +477,8 @@ class Discovery:
             if peer not in now:
                 self._dialer.link_lost(neighbour)
         self._last_neighbours = now
+        if len(now) == 1 and self.rejoins:
+            self._schedule_notify()
         self._dialer.wake()
 
     def own_entry_superseded(self, version: PeerVersion) -> None:

@@ -105,6 +105,9 @@ class Gossip:
         self._work: dict[GossipPeer, None] = {}
         self._max_work = 2 * (config.max_bytes + WORK_OVERHEAD * config.max_peers)
         self._next_slice: asyncio.Handle | None = None
+        #: How often this node has regained a neighbour after it was cut off from all gossip.
+        self.rejoins = 0
+        self._is_cut_off = False
         self._outgoing: dict[PeerId, tuple[Update, GossipPeer | None]] = {}
 
     def adopt(self, link: Link) -> GossipPeer | None:
@@ -126,6 +129,8 @@ class Gossip:
         neighbour = GossipPeer(link, self._config, self.budget)
         neighbour.has_badge = self._has_badge(link.remote)
         self.neighbours[link.remote] = neighbour
+        self.rejoins += self._is_cut_off
+        self._is_cut_off = False
         link.on_frame = partial(self._on_frame, neighbour)
         link.on_close = partial(self._on_close, neighbour)
         if self.budget.delay():
@@ -161,9 +166,18 @@ class Gossip:
         link.send(next(encode_batches(self._table.raws(sample))))  # the peer may never read it
         link.close(CloseReason.TOO_MANY, "too many neighbours; dial one of the peers just sent")
 
+    def _remove(self, neighbour: GossipPeer, code: int) -> None:
+        del self.neighbours[neighbour.peer]
+        is_duplicate = (
+            code == CloseReason.ALREADY_BONDED and neighbour.age() <= _SIMULTANEOUS_DIAL_WINDOW
+        )
+        # A node that others dial is merely alone once they have shut down.
+        has_left = code == CloseReason.GRACEFUL_SHUTDOWN and not neighbour.link.initiator
+        self._is_cut_off = not (self.neighbours or is_duplicate or has_left)
+
     def _drop(self, neighbour: GossipPeer, code: int, reason: str) -> None:
         if self.neighbours.get(neighbour.peer) is neighbour:
-            del self.neighbours[neighbour.peer]
+            self._remove(neighbour, code)
         neighbour.link.close(code, reason)
         neighbour.link_lost(code, reason)
 
@@ -171,7 +185,7 @@ class Gossip:
         log.debug("the discovery link with %s ended: %s (%d)", neighbour.peer.short, reason, code)
         neighbour.link_lost(code, reason)
         if self.neighbours.get(neighbour.peer) is neighbour:
-            del self.neighbours[neighbour.peer]
+            self._remove(neighbour, code)
             self._handler.neighbours_changed()
 
     def _on_violation(self, neighbour: GossipPeer, error: Exception) -> None:

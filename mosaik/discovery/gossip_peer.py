@@ -71,8 +71,10 @@ class GossipPeer:
             raise ProtocolViolation("the peer exceeded the gossip rate limit for entries or bytes")
 
     def add_work(self, *items: Work, urgent: bool = False) -> None:
-        (self._work.extendleft if urgent else self._work.extend)(items)
-        self.urgent_work += urgent * len(items)
+        for item in items:
+            # Urgent entries keep their order too, or a withdrawal would hide what it withdraws.
+            self._work.insert(self.urgent_work if urgent else len(self._work), item)
+            self.urgent_work += urgent
         self.work_size += sum(map(_work_size, items))
 
     def take_work(self) -> Work:

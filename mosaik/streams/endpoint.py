@@ -57,6 +57,8 @@ class StreamNode:
         #: Carries the channels within this node, which cannot dial its own address.
         self.loopback: Final = MemoryTransport(MemoryHub(), self.peer, discovery.me().network)
         self.endpoints: Final[dict[Endpoint, None]] = {}
+        #: The incarnation of each stream's last closed producer, and the loop time of its end.
+        self.closed_producers: Final[dict[bytes, tuple[bytes, float]]] = {}
         self.tasks: Final[set[asyncio.Task[None]]] = set()
         self.is_closed = False
         #: The time that public streams may take to set up channels, which any peer can cause.

@@ -43,6 +43,8 @@ CLOSE_TIMEOUT: Final = 2.0
 _FRAMES_PER_TURN: Final = 128
 #: The bytes after which all channels together send no more in one turn.
 _BYTES_PER_TURN: Final = 4 * 1024 * 1024
+#: The most closed producers that a node remembers. Forgetting one causes a needless gap.
+_MAX_CLOSED: Final = 1024
 
 
 class _Frame(NamedTuple):
@@ -75,7 +77,8 @@ class Publisher(Endpoint):
         self.is_ready = self.is_online  # `append` may be called
         self.yield_at = math.inf  # the monotonic time after which a sender must let the loop run
         self._first_sent_at = math.inf
-        self._incarnation = os.urandom(16)
+        self._incarnation = os.urandom(wire.INCARNATION_SIZE)
+        self._previous = node.closed_producers.get(self.announcement, (b"", 0.0))
         self._outlets: list[_Outlet] = []
         self._batch: list[bytes] = []
         self._batch_size = self._sent_in_turn = 0
@@ -178,6 +181,8 @@ class Publisher(Endpoint):
             self.is_closed = True
             self.on_channels_changed()
             self.node.discovery.set_streams(self.node.discovery.me().streams - {self.announcement})
+            self.node.on_peer_changed(self.node.peer)
+            self._remember()
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
@@ -186,6 +191,20 @@ class Publisher(Endpoint):
             for outlet in self._outlets:
                 outlet.finish()
             self.release()
+
+    def _remember(self) -> None:
+        closed = self.node.closed_producers
+        closed.pop(self.announcement, None)
+        closed[self.announcement] = self._incarnation, self.node.loop.time()
+        if len(closed) > _MAX_CLOSED:
+            del closed[next(iter(closed))]
+
+    def _previous_for(self, request: wire.Subscribe) -> bytes:
+        if request.incarnation.startswith(self._incarnation):  # A resumed channel keeps its token.
+            return request.incarnation[wire.INCARNATION_SIZE :]
+        incarnation, closed_at = self._previous
+        has_existed = request.incarnation or request.age > self.node.loop.time() - closed_at
+        return incarnation if has_existed else b""
 
     async def serve(self, link: Link, request: wire.Subscribe) -> None:
         """Check a request and serve its channel. Raise an error if the key or the entry is invalid."""
@@ -205,7 +224,8 @@ class Publisher(Endpoint):
             self._check(request)
             outlet.position = self._start_of(request)
             proof = key.proof(name, link.binding, by_producer=True)
-            link.send(wire.ACCEPT.encode(wire.Accept(proof, self._incarnation, outlet.position)))
+            incarnations = self._incarnation + self._previous_for(request)
+            link.send(wire.ACCEPT.encode(wire.Accept(proof, incarnations, outlet.position)))
             link.limit_frames(wire.FROM_CONSUMER.limit)
             self._outlets.append(outlet)
             await outlet.serve(link)
@@ -233,7 +253,7 @@ class Publisher(Endpoint):
 
     def _start_of(self, request: wire.Subscribe) -> int:
         self._seal()
-        if request.incarnation != self._incarnation:
+        if not request.incarnation.startswith(self._incarnation):
             # A consumer that was waiting before the first item misses nothing unnoticed.
             was_waiting = (
                 request.incarnation or request.age > time.monotonic() - self._first_sent_at

@@ -11,10 +11,11 @@ class Gap(msgspec.Struct, frozen=True):
     """Consecutive items of one producer that a consumer will never receive.
 
     Attributes:
-        producer: The id of the producer's node.
+        producer: The id of the producer's node. It is the consumer's own if that was cut off from
+            the network, so that it cannot know which producers there were.
         count: The number of items.
-        is_exact: False if the producer vanished without closing. Nothing then knows what it sent
-            last, so ``count`` is a lower bound, and may be 0.
+        is_exact: False if the producer vanished without closing, or if whole producers may have
+            been missed. ``count`` is then a lower bound, and may be 0.
     """
 
     producer: PeerId

@@ -6,6 +6,10 @@ Each node that announces the stream gets an `_Inlet`, whose task dials it for as
 inlet outlives its links. It remembers the producer's incarnation and the position, so a new link continues
 where the last one ended, and every skipped item is counted once.
 
+A consumer may also miss a producer altogether. It reports an inexact gap if an announced producer ends before
+it was reached, if a node's new producer does not directly follow the one that it knew, and if its own node
+was cut off from the announcements.
+
 Batches of all inlets wait in one queue, still encoded, with the gaps in their places between them. `recv`
 decodes one batch at a time. An inlet grants its producer credit only for what has left the queue. So the
 queue is bounded, and the producer learns how fast the application reads.
@@ -17,6 +21,7 @@ import asyncio
 import hmac
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from types import GenericAlias
 from typing import Any, Final
 
@@ -62,6 +67,10 @@ class Subscriber(Endpoint):
         self.arrived: Final = asyncio.Event()  # set when `queue` gains an element, and on closing
         self._inlets: dict[PeerId, _Inlet] = {}
         self._decoded = 0
+        #: Never connects. It carries the gaps of producers that this node has not even heard of.
+        self._unknown = _Inlet(self, node.discovery.me())
+        self._rejoins = node.discovery.rejoins
+        self._unwatch_rejoins = node.discovery.watch(lambda _: self._check_rejoins())
         self._hint = node.loop.call_later(_HINT_AFTER, self._log_hint)
         for signed in node.discovery.catalog().iter():
             self._follow(signed.entry.peer)
@@ -85,14 +94,21 @@ class Subscriber(Endpoint):
         super().on_peer_changed(peer)
         self._follow(peer)
 
+    def _check_rejoins(self) -> None:
+        if self._rejoins != self.node.discovery.rejoins:
+            self._rejoins = self.node.discovery.rejoins
+            self._unknown.on_missed_producer()
+
     def _follow(self, peer: PeerId) -> None:
         if (entry := self.announcer(peer)) is None:
+            if peer in self._inlets:
+                self._inlets[peer].announced_by = None
             return
         self._hint.cancel()
         if peer not in self._inlets and self._make_room():
             self._inlets[peer] = _Inlet(self, entry)
-        if (inlet := self._inlets.get(peer)) is not None and inlet.task is None:
-            inlet.task = self.node.spawn(inlet.run())
+        if (inlet := self._inlets.get(peer)) is not None:
+            inlet.on_announced(entry)
 
     def _make_room(self) -> bool:
         """Forget a former producer if necessary. An ignored one is tried again when it renews its entry."""
@@ -146,12 +162,15 @@ class Subscriber(Endpoint):
             template = "%s missed %d items of %s; read faster, or see on_gap()"
             self.log.warning(template, self, gap.count, gap.producer.short)
         else:
-            template = "%s missed at least %d items of %s, which vanished without closing"
+            template = (
+                "%s missed at least %d items: %s vanished without closing, or was out of reach"
+            )
             self.log.warning(template, self, gap.count, gap.producer.short)
 
     async def close(self) -> None:
         self.is_closed = True
         self._hint.cancel()
+        self._unwatch_rejoins()
         self.release()
         self._decoded -= len(self.ready)
         self.ready.clear()
@@ -174,6 +193,10 @@ class _Inlet(Channel):
         self.gaps: Final = deque[Gap]()  # those that wait in the queue
         self.queued_items = self.queued_size = 0
         self.is_mismatched = False  # the producer refused the last attempt, as its type differs
+        #: The start time of the node's process, while that announces the stream.
+        self.announced_by: int | None = None
+        #: The producers that were announced, and neither reached nor reported as a gap.
+        self._unreached = 0
         self._subscriber = subscriber
         self._settings = subscriber.settings
         self._incarnation: bytes = b""
@@ -188,10 +211,21 @@ class _Inlet(Channel):
     def lag(self) -> int:
         return max(self._head - self.position, 0)
 
+    def on_announced(self, entry: PeerEntry) -> None:
+        if self.announced_by != entry.version.start_ms:
+            self.announced_by = entry.version.start_ms
+            self._unreached += 1
+        if self.task is None:
+            self.task = self._subscriber.node.spawn(self.run())
+
     async def run(self) -> None:
         backoff, loop = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE), self._subscriber.node.loop
-        while self._subscriber.announcer(self.entry.peer) is not None:
+        while self.announced_by is not None or self._unreached:
+            if self.announced_by is None:
+                await self._give_up(self._unreached)
+                continue
             started_at = loop.time()
+            unreached = self._unreached
             try:
                 await self._connect()
             except (MosaikError, TimeoutError) as error:
@@ -199,6 +233,7 @@ class _Inlet(Channel):
                 self.is_mismatched = close_reason(error)[0] == CloseReason.SCHEMA_MISMATCH
                 if self.is_mismatched or _shows_producer_is_gone(error):
                     self._on_vanished()
+                    await self._give_up(min(unreached, self._unreached))
                 if self.is_mismatched:
                     self._subscriber.on_mismatch(self, self.error)
             if loop.time() - started_at > _LONGEST_PAUSE:
@@ -206,6 +241,14 @@ class _Inlet(Channel):
             await self.sleep(jittered(backoff.next()))
         self._on_vanished()
         self.task = None
+
+    async def _give_up(self, count: int) -> None:
+        """Report producers that have ended unreached, unless this consumer would have refused them."""
+        self._unreached -= count
+        if count and not self.is_mismatched:
+            with suppress(LinkClosed):
+                await self.authorize()
+                self.on_missed_producer()
 
     async def _connect(self) -> None:
         if self._settings.key.is_public:
@@ -242,6 +285,7 @@ class _Inlet(Channel):
     async def _subscribe(self, link: Link) -> None:
         name, key = self._settings.name, self._settings.key
         self._item_credit = self._byte_credit = 0
+        unreached = self._unreached
         request = wire.Subscribe(
             announcement=key.announcement(name, link.remote),
             proof=key.proof(name, link.binding, by_producer=False),
@@ -258,8 +302,12 @@ class _Inlet(Channel):
         await self.authorize()  # The entry may have changed during the handshake.
         if accept.incarnation != self._incarnation:
             self._on_vanished()
+            previous = accept.incarnation[wire.INCARNATION_SIZE :]
+            if previous != self._incarnation[: wire.INCARNATION_SIZE] or unreached > 1:
+                self.on_missed_producer()
             self._incarnation = accept.incarnation
             self.position = self._head = accept.position
+        self._unreached -= unreached
         self._is_open, self.is_mismatched = True, False
 
     def on_frame(self, frame: bytes) -> None:
@@ -296,6 +344,9 @@ class _Inlet(Channel):
         if self._is_open:
             self._is_open = False
             self._add_gap(self.lag, is_exact=False)
+
+    def on_missed_producer(self) -> None:
+        self._add_gap(0, is_exact=False)
 
     def _add_gap(self, count: int, *, is_exact: bool) -> None:
         self.position += count

@@ -5,6 +5,9 @@ reason. Then the producer sends `Batch` and `Progress`, and the consumer sends `
 
 A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid
 within one *incarnation*: a random id that each new producer chooses.
+
+In `Accept`, that id is followed by the id of the node's previous producer of the stream, if the consumer
+existed when that one closed. A consumer whose last producer was another has missed at least one.
 """
 
 from typing import Annotated, Final
@@ -18,6 +21,7 @@ from mosaik.primitives.peer import MAX_ENTRY_SIZE
 PROTOCOL: Final = "mosaik/streams/1"
 #: Seconds allowed for a dial, and for each message of the handshake.
 HANDSHAKE_TIMEOUT: Final = 5.0
+INCARNATION_SIZE: Final = 16
 #: The maximum size of an encoded item, in bytes.
 MAX_ITEM: Final = 1024 * 1024
 #: A batch ends with the item that reaches one of these limits.

@@ -75,14 +75,15 @@ def test_longer_period_keeps_live_keys_and_revives_no_expired_one() -> None:
 
 @pytest.mark.slow
 def test_forced_cluster_keeps_the_limits_of_the_bootstrap(tmp_path: Path) -> None:
-    async def period(**limits: Any) -> float:
-        async with joined(tmp_path, **limits) as group:
+    async def period(name: str, **limits: Any) -> float:
+        async with joined(tmp_path / name, **limits) as group:
             await use(group, "a")
             return group.settings.idempotency_period
 
-    asyncio.run(period(idempotency_period=10**6))
-    url = f"sqlite://{tmp_path}/sqlite.db"
-    plan = str(tmp_path / "plan.json")
-    assert mosaik(["recover", "plan", url, "-o", plan]) == 0
-    assert mosaik(["recover", "apply", plan, url, "--yes"]) == 0
-    assert asyncio.run(period()) == 10**6
+    asyncio.run(period("old", idempotency_period=10**6))
+    url = f"sqlite://{tmp_path}/old/sqlite.db"
+    backup = str(tmp_path / "backup")
+    assert mosaik(["log", "backup", url, backup]) == 0
+    target = ["sqlite", "--data-dir", str(tmp_path / "new")]
+    assert mosaik(["log", "restore", backup, *target, "--new-cluster", "--yes"]) == 0
+    assert asyncio.run(period("new")) == 10**6

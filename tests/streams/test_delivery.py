@@ -144,20 +144,22 @@ async def test_reconnection_resumes_and_counts_what_the_buffer_dropped(
     assert reader.gaps == ([Gap(first.peer, missed)] if missed else [])
 
 
-async def test_killed_producer_leaves_an_inexact_gap_and_its_successor_none(nodes: Nodes) -> None:
+async def test_killed_producer_and_its_restart_leave_inexact_gaps(nodes: Nodes) -> None:
     secret = SecretKey.generate()
     home, first = await nodes.start(), await nodes.start(identity=secret)
     reader, producer = Reader(consumer_of(home)), producer_of(first).build()
     await send_range(producer, 0, 10)
     await reader.read_to(10)
     nodes.hub.crash(first.peer)
-    await until(lambda: reader.drain() and reader.gaps)
+    unknown = Gap(secret.peer, 0, is_exact=False)
+    await until(lambda: reader.drain() and unknown in reader.gaps)
     await first.close()
     builder = producer_of(await nodes.start(identity=secret))
     producer = builder.online_when(lambda it: it.minimum_of(0)).build()
     await send_range(producer, 10, 20)  # before the consumer is back
     await reader.read_to(20)
-    assert reader.gaps == [Gap(secret.peer, 0, is_exact=False)]
+    # One is for the kill, and one for the runs that may lie between the two known ones.
+    assert [gap for gap in reader.gaps if gap.producer == secret.peer] == [unknown, unknown]
 
 
 async def test_waiting_consumer_gets_what_a_new_producer_sent_before_it_connected(

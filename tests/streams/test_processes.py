@@ -145,7 +145,8 @@ async def test_items_and_gaps_add_up_through_slow_readers_resets_kills_and_revoc
     await fast.reaches({one: 2000, two: 13_000})
     await slow.reaches({one: 2000, two: 13_000})
     for each in (fast, slow):
-        assert [producer for producer, _ in each.lost] == [one]
+        # The gaps of the kill and of the restart are merged if the first is still unread.
+        assert [producer for producer, _ in each.lost] in ([one], [one, one])
     await guest.reaches({one: 2000})
     assert (two, 12_000) in guest.lost  # It cannot know how much it was denied.
 

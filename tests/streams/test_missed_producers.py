@@ -1,0 +1,69 @@
+"""A consumer is told when it may have missed a producer altogether, and otherwise is not."""
+
+from __future__ import annotations
+
+import pytest
+
+from mosaik import Network
+from mosaik.primitives.peer import SecretKey
+from mosaik.streams import Gap
+from tests.streams.support import Nodes, Reader, consumer_of, producer_of
+from tests.waiting import leave_time, until
+
+
+async def produce_once(node: Network, number: int) -> None:
+    producer = producer_of(node).build()
+    await producer.send(number)
+    await producer.close()
+
+
+async def test_consecutive_producers_leave_no_gap(nodes: Nodes) -> None:
+    home, other = await nodes.pair()
+    await producer_of(other).build().close()
+    await leave_time(0.05)
+    reader = Reader(consumer_of(home))
+    for number, node in enumerate([other, other, other, home, home]):
+        await produce_once(node, number)
+    await other.close()
+    await produce_once(await nodes.start(), 5)
+    await reader.read_to(6)
+    assert reader.gaps == []
+
+
+async def test_restart_of_the_producers_node_is_a_gap(nodes: Nodes) -> None:
+    reader = Reader(consumer_of(await nodes.start()))
+    secret = SecretKey.generate()
+    for number in range(2):
+        node = await nodes.start(identity=secret)
+        await produce_once(node, number)
+        await node.close()
+    await reader.read_to(2)
+    assert reader.gaps == [Gap(secret.peer, 0, is_exact=False)]
+
+
+@pytest.mark.parametrize("loses_links", [False, True])
+async def test_node_that_comes_and_goes_while_the_consumer_is_away_is_a_gap(
+    nodes: Nodes, loses_links: bool
+) -> None:
+    seed, home = await nodes.pair()
+    healthy = Reader(consumer_of(seed))
+    away = Reader(consumer_of(home))
+    uninterested = Reader(consumer_of(home).require(lambda _: False))
+    await until(lambda: home.discovery().catalog().get(seed.peer))
+    nodes.hub.isolate(home.peer)
+    if loses_links:
+        for link in list(nodes.hub.links):
+            link.abort()
+    secret = SecretKey.generate()
+    peer = secret.peer
+    nodes.hub.separate(home.peer, peer)
+    visitor = await nodes.start(identity=secret)
+    await produce_once(visitor, 0)
+    await visitor.close()
+    await healthy.read_to(1)
+    await until(lambda: not seed.discovery().catalog().get(peer))
+    nodes.hub.heal()
+    await until(lambda: away.drain() or away.gaps)
+    assert away.gaps == [Gap(home.peer if loses_links else peer, 0, is_exact=False)]
+    uninterested.drain()
+    assert peer not in [gap.producer for gap in uninterested.gaps]
