@@ -13,9 +13,8 @@ from mosaik._util.validation import Seconds, did_you_mean, seconds
 from mosaik.consensus.parameters import Parameters, dead_voter_timeout
 from mosaik.errors import ConfigError
 from mosaik.groups.key import GroupKey, KeyRing
-from mosaik.groups.runtime.machine.idempotency import limits_in
 from mosaik.primitives.ids import Digest
-from mosaik.primitives.membership import GroupSettings, KeyLimits, Timeouts
+from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, GroupSettings, KeyLimits, Timeouts
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
@@ -114,7 +113,6 @@ def _optional(check: Callable[[str, Any], object]) -> Callable[[str, Any], objec
 
 _timeout: Final = partial(seconds, least=0.001)
 _voters: Final = partial(_require_int, minimum=1, maximum=1000)
-_DEFAULT_LIMITS: Final = limits_in(None)
 
 
 def _period(name: str, value: object) -> float:
@@ -213,9 +211,9 @@ class ConsensusConfig:
     bootstrap_expect: int | None = _parameter(None, _optional(_voters))
     max_voters: int = _parameter(5, _voters)
     max_idempotency_keys: int = _parameter(
-        _DEFAULT_LIMITS.count, partial(_require_int, minimum=1, maximum=10**7)
+        DEFAULT_KEY_LIMITS.count, partial(_require_int, minimum=1, maximum=10**7)
     )
-    idempotency_period: float = _parameter(_DEFAULT_LIMITS.period_ms / 1000, _period)
+    idempotency_period: float = _parameter(DEFAULT_KEY_LIMITS.period_ms / 1000, _period)
     dead_voter_timeout: float = _parameter(60.0, _timeout)
     on_state_loss: Literal["block", "reset"] = _parameter("block", _state_loss_policy)
     leadership: LeadershipPreference = _parameter(None, _preference)  # noqa: RUF009 - a field
@@ -299,7 +297,7 @@ class ConsensusConfig:
 
     def with_settings(self, settings: GroupSettings | None) -> Self:
         """Return the values in force in a group whose log records ``settings``."""
-        limits = limits_in(settings)
+        limits = (settings.key_limits if settings else None) or DEFAULT_KEY_LIMITS
         changes: dict[str, Any] = {
             "max_idempotency_keys": limits.count,
             "idempotency_period": limits.period_ms / 1000,
@@ -335,7 +333,7 @@ class ConsensusConfig:
 
     def _key_limits(self) -> KeyLimits | None:
         limits = KeyLimits(self.max_idempotency_keys, round(self.idempotency_period * 1000))
-        return None if limits == _DEFAULT_LIMITS else limits
+        return None if limits == DEFAULT_KEY_LIMITS else limits
 
     def deprioritize_leadership(self) -> Self:
         """Return a copy for a node that should lead only if no other node can.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 from functools import cached_property
-from typing import Annotated, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -94,6 +94,10 @@ class KeyLimits(msgspec.Struct, frozen=True, array_like=True):
 
     count: Annotated[int, msgspec.Meta(ge=1, le=10**7)]
     period_ms: Annotated[int, msgspec.Meta(ge=1000, le=10**10)]
+
+
+#: The limits of a log that records none. They are part of the log format.
+DEFAULT_KEY_LIMITS: Final = KeyLimits(500_000, 24 * 60 * 60 * 1000)
 
 
 class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):

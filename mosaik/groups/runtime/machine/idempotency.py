@@ -19,13 +19,12 @@ from msgspec.structs import replace
 
 from mosaik.errors import IdempotencyConflict, Rejected
 from mosaik.primitives.hard_state import SnapshotMetadata
-from mosaik.primitives.membership import GroupSettings, KeyLimits
+from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
 from mosaik.primitives.session_header import KEY_SIZE, SessionHeader
 
-#: How long an unused session is kept, and by default a key, in milliseconds of log time: one day.
+#: How long an unused session is kept, in milliseconds of log time: one day.
 SESSION_MS: Final = 24 * 60 * 60 * 1000
-#: The default count. Both defaults are part of the log format.
-MAX_KEYS: Final = 500_000
+MAX_KEYS: Final = DEFAULT_KEY_LIMITS.count
 #: A result is dropped once newer ones have this many bytes. Sessions and keys each have this limit.
 MAX_RESULT_BYTES: Final = 4 * 1024 * 1024
 #: A result up to this size is exempt from that limit, and stays as long as its key.
@@ -33,16 +32,12 @@ _SMALL_RESULT: Final = 256
 _EXPIRED_AT_ONCE: Final = 16
 
 
-def limits_in(settings: GroupSettings | None) -> KeyLimits:
-    """Return the limits of a group whose log records ``settings``."""
-    if settings is None or settings.key_limits is None:
-        return KeyLimits(MAX_KEYS, SESSION_MS)
-    return settings.key_limits
-
-
 def limits_after(metadata: SnapshotMetadata) -> KeyLimits:
     """Return the limits for the entry that follows those of ``metadata``."""
-    return limits_in(metadata.configs[-1][1].settings if metadata.configs else None)
+    settings = metadata.configs[-1][1].settings if metadata.configs else None
+    if settings is None or settings.key_limits is None:
+        return KeyLimits(MAX_KEYS, DEFAULT_KEY_LIMITS.period_ms)
+    return settings.key_limits
 
 
 def scoped_key(header: SessionHeader) -> bytes:
@@ -67,8 +62,8 @@ class KeyRecord(Struct, frozen=True, array_like=True, tag=2, gc=False):
 class KeyTable:
     """The idempotency keys in use, from the oldest to the newest."""
 
-    def __init__(self, limits: KeyLimits | None) -> None:
-        self.limits = limits or limits_in(None)
+    def __init__(self, limits: KeyLimits) -> None:
+        self.limits = limits
         self._records: OrderedDict[bytes, KeyRecord] = OrderedDict()
         #: One time per record, ascending. It tells how many have expired without removing them.
         self._times = deque[int]()

@@ -54,7 +54,7 @@ from mosaik.groups.runtime.machine.idempotency import (
 from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.access import Access, access_codec
-from mosaik.primitives.membership import KeyLimits
+from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp
 
@@ -173,7 +173,7 @@ class SessionTable:
         sessions = map(Session.copy, self._sessions.values())
         return [_Epochs(self.epoch, self._horizon), *sessions, *self.keys.export(), self.access]
 
-    def load(self, rows: Iterable[SessionState], limits: KeyLimits | None = None) -> None:
+    def load(self, rows: Iterable[SessionState], limits: KeyLimits = DEFAULT_KEY_LIMITS) -> None:
         """Replace the table with one from `export`, which had these limits for its keys."""
         self.epoch = self._horizon = self._result_bytes = 0
         #: All sessions, and those that may have results. Both start with the least recently used.
