@@ -54,6 +54,7 @@ class HostNode(Protocol):
     def restore_files(self) -> list[Path]:
         """See `Identity.restore_files`."""
         ...
+
     @property
     def key_uses(self) -> KeyUses: ...
 

@@ -21,8 +21,8 @@ from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, 
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
-from mosaik.groups.status.problems import is_disabled, is_fenced
 from mosaik.groups.status.build import is_connected, old_key_uses, proven_key
+from mosaik.groups.status.problems import is_disabled, is_fenced
 from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role

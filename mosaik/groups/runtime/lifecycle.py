@@ -60,8 +60,8 @@ from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.runtime.driver import Driver
-from mosaik.groups.runtime.file_watch import FileWatch
 from mosaik.groups.runtime.earlier_cluster import search_database, search_snapshots
+from mosaik.groups.runtime.file_watch import FileWatch
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher

@@ -285,6 +285,8 @@ def _describe_split(running: RunningGroup) -> str:
         for cluster, peers in sorted(clusters.items())
     ]
     return format_some(names) if len(names) > 1 else ""
+
+
 def _fenced(index: int) -> Problem:
     found = problem("diverged", member="a majority of the voters", index=index)
     return replace(

@@ -110,7 +110,6 @@ class StateDigests:
         if is_idle or now < self._paused_until:
             return
         self._checked_at = now
-        # With these thresholds, a release that knows no checks takes no extra snapshot.
         point = SnapshotPoint(view.commit_index, entries=1, size=1, is_check=True)
         self._on_point(point)
         for bond in peers:
