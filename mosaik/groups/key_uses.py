@@ -27,28 +27,32 @@ class KeyUses:
     """The uses of one node, indexed so that a group's status does not visit all other groups."""
 
     def __init__(self) -> None:
-        #: By the lineage of the original key, the oldest accepted generation, and the owner.
+        #: By each of the key's `_lineages`, the oldest accepted generation, and the owner.
         self._uses: dict[Digest, dict[int, dict[object, KeyUse]]] = {}
         self._oldest: dict[object, GroupKey] = {}
 
     def set(self, owner: object, use: KeyUse) -> None:
         self.discard(owner)
         key = self._oldest[owner] = use.accepted[-1]
-        self._uses.setdefault(_root(key), {}).setdefault(key.generation, {})[owner] = use
+        for lineage in _lineages(key):
+            self._uses.setdefault(lineage, {}).setdefault(key.generation, {})[owner] = use
 
     def discard(self, owner: object) -> None:
-        if (key := self._oldest.pop(owner, None)) is not None:
-            generations = self._uses[_root(key)]
+        if (key := self._oldest.pop(owner, None)) is None:
+            return
+        for lineage in _lineages(key):
+            generations = self._uses[lineage]
             del generations[key.generation][owner]
             if not any(generations.values()):
-                del self._uses[_root(key)]
+                del self._uses[lineage]
 
     def before(self, new: GroupKey) -> Iterator[KeyUse]:
         """Yield what a predecessor of ``new``, or of the key from which it is derived, still opens."""
-        for generation, uses in self._uses.get(_root(new), {}).items():
+        for generation, uses in self._uses.get(_lineages(new)[0], {}).items():
             if generation < new.generation:
                 yield from uses.values()
 
 
-def _root(key: GroupKey) -> Digest:
-    return key.derived_from[0] if key.derived_from else key.lineage
+def _lineages(key: GroupKey) -> tuple[Digest, ...]:
+    """Return the lineages from the original key to this one. A rotation may begin at any of them."""
+    return (*key.derived_from, key.lineage)

@@ -77,3 +77,17 @@ async def test_member_without_the_new_key_cannot_hold_up_the_rotation(nodes: Nod
     assert await groups[0].finish_key_rotation() == [thief.peer]
     await consumer.close()
     await nodes.close()
+
+
+async def test_successor_of_derived_key_waits_only_for_uses_of_that_key(nodes: Nodes) -> None:
+    tenant = KEY.derive("tenant")
+    (group,) = await join(nodes, tenant.successor())
+    streams = nodes.started[0].streams()
+    sibling = streams.consume(int, name="other", key=KEY.derive("other"))
+    consumer = streams.consume(int, name="ticks", key=tenant)
+    with pytest.raises(GroupError, match="open stream ticks on"):
+        await group.finish_key_rotation()
+    await consumer.close()
+    assert await group.finish_key_rotation() == []
+    await sibling.close()
+    await nodes.close()
