@@ -143,7 +143,8 @@ class BootstrapGuard:
         logs = [] if self._config.consensus.allow_unserved_logs else self.unserved_logs()
         self._blocking_logs = [each for each in logs if each.key == key or each.machine == machine]
         if self.search is not None and self.search.done():
-            self.earlier_cluster = self.earlier_cluster or self.search.result()
+            if not self.search.cancelled():
+                self.earlier_cluster = self.earlier_cluster or self.search.result()
             self.search = None
         may_have_data = self._blocking_logs or self.earlier_cluster or self.search
         self._gate = BootstrapGate(
@@ -178,6 +179,8 @@ class BootstrapGuard:
             self._check_waiting(view.bootstrap_progress)
             return
         self._mismatch = None
+        if self.search is not None and view.bootstrapped:
+            self.search.cancel()
         if self._had_no_log:
             self._had_no_log = False
             self._report_ignored_claims(view)

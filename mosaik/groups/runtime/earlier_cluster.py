@@ -11,6 +11,7 @@ from functools import partial
 from shlex import quote
 from typing import Final
 
+from mosaik._util.pacing import Backoff
 from mosaik.errors import UnexpectedStore
 from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.config import GroupConfig
@@ -21,8 +22,11 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 
 log = logging.getLogger("mosaik.groups")
 
-#: Seconds for which a snapshot store that does not answer delays a bootstrap.
+#: Seconds for the first listing of the snapshots. Each further attempt gets that much more.
 _LIST_TIMEOUT: Final = 10.0
+#: Seconds between two attempts. The delay doubles up to the maximum.
+_MIN_BACKOFF: Final = 0.5
+_MAX_BACKOFF: Final = 10.0
 _ADVICE: Final = (
     "If that cluster is running, check this node's bootstrap addresses. Otherwise start its nodes with "
     "their data directories, which must persist. If those are lost,"
@@ -53,14 +57,7 @@ async def search_database(config: GroupConfig, opened: OpenedLog) -> UnexpectedS
 async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> UnexpectedStore | None:
     """Look for any node's snapshots of the group."""
     url = archive.store.url
-    try:
-        async with asyncio.timeout(_LIST_TIMEOUT):
-            names = await archive.names_of_group()
-    except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
-        log.warning(
-            "%s: cannot check %s for an earlier cluster's snapshots: %r", config, url, error
-        )
-        return None
+    names = await _list_snapshots(config, archive)
     if not names:
         return None
     return UnexpectedStore(
@@ -69,3 +66,23 @@ async def search_snapshots(config: GroupConfig, archive: SnapshotArchive) -> Une
         "start empty instead, move these snapshots away, or set [snapshots] url to another location",
         found="an empty log",
     )
+
+
+async def _list_snapshots(config: GroupConfig, archive: SnapshotArchive) -> list[str]:
+    """Try until the store answers. An outage that takes all data directories may affect it too."""
+    backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
+    timeout = _LIST_TIMEOUT
+    while True:
+        try:
+            async with asyncio.timeout(timeout):
+                return await archive.names_of_group()
+        except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            log.warning(
+                "%s: not bootstrapping until %s can be checked for an earlier cluster's snapshots: %r. "
+                "Repair that store, or correct [snapshots] url",
+                config,
+                archive.store.url,
+                error,
+            )
+        timeout += _LIST_TIMEOUT
+        await asyncio.sleep(backoff.next())

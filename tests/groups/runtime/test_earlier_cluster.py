@@ -1,5 +1,6 @@
 """A node that has lost its data directory does not bootstrap beside its group's snapshots."""
 
+import asyncio
 import shutil
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 from mosaik import GroupTerminated, Network, SnapshotPolicy
 from mosaik.machines import Counter
 from mosaik.primitives.peer import SecretKey
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.fakes import KEY, fast
 
 
@@ -42,3 +44,17 @@ async def test_bootstrap_is_refused_until_the_snapshots_are_moved(
 async def test_volatile_group_bootstraps_beside_snapshots(tmp_path: Path) -> None:
     await deploy(tmp_path, "sqlite")
     assert await deploy(tmp_path, "memory") == 1
+
+
+@pytest.mark.slow
+async def test_bootstrap_waits_for_a_snapshot_store_that_fails_at_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def names(_store: FileSnapshotStore, _prefix: str) -> list[str]:
+        asyncio.get_running_loop().call_later(0.5, monkeypatch.undo)
+        raise ConnectionRefusedError
+
+    await deploy(tmp_path, "sqlite")
+    monkeypatch.setattr(FileSnapshotStore, "names", names)
+    with pytest.raises(GroupTerminated, match="already holds snapshots of this group"):
+        await deploy(tmp_path, "sqlite")
