@@ -28,6 +28,7 @@ from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.spreading import LeaderSpreader
 from mosaik.groups.status.roster import Roster
+from mosaik.machines.isolation import warn_of_ignored_context
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.tickets.validator import TicketValidator, has_same_keys
@@ -125,6 +126,7 @@ class Groups:
         if running is None or running.has_ended or running.closing:
             _require_unused(machine, running)
             _require_bootstrap_expect(self._node, config.consensus)
+            warn_of_ignored_context(type(machine))
             if running is None:
                 self._peering.require_room(len(self._active))
             after = running.task if running is not None else None

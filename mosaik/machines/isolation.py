@@ -2,11 +2,17 @@
 
 import contextvars
 import decimal
+import logging
 from collections.abc import Callable
 from typing import Final, TypeVar, TypeVarTuple
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
+
+log = logging.getLogger("mosaik.groups")
+
+#: Python's own settings. A thread keeps them if it used decimals before `DefaultContext` was changed.
+_STANDARD: Final = {"prec": 28, "rounding": decimal.ROUND_HALF_EVEN}
 
 
 class Isolation:
@@ -26,3 +32,21 @@ class Isolation:
         context = self._variables.copy()
         context.run(decimal.setcontext, self._decimal.copy())
         return context.run(function, *arguments)
+
+
+def warn_of_ignored_context(machine: type) -> None:
+    """Warn if the caller has chosen a precision or rounding that its own machine will not get."""
+    own = contextvars.copy_context().run(decimal.getcontext)  # The first call would create one.
+    ignored = [
+        name
+        for name, standard in _STANDARD.items()
+        if getattr(own, name) not in (standard, getattr(decimal.DefaultContext, name))
+    ]
+    if ignored and not machine.__module__.startswith("mosaik."):
+        log.warning(
+            "%s ignores the %s of decimal.getcontext(): commands and queries use decimal.DefaultContext. "
+            "For a new group, set that on every node before the join. In an existing one, that would "
+            "change replayed commands, so use localcontext() in a new version of the machine",
+            machine.__name__,
+            " and ".join(ignored),
+        )

@@ -59,3 +59,11 @@ def test_harness_isolates_like_group() -> None:
     with decimal.localcontext(prec=2):
         harness.execute(Shares.split())
         assert harness.query(Shares.distinct()) == {f"0.{'3' * 28} kg"}
+
+
+async def test_join_warns_of_decimal_settings_that_commands_ignore(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
+        async with running(tmp_path, Shares()):
+            assert "Shares ignores the rounding of decimal.getcontext()" in caplog.text
