@@ -13,7 +13,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query, describe_misuse
 from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import Definition, declare_methods, is_mutable
-from mosaik.machines.declarations.emitter import Emitter
+from mosaik.machines.declarations.emitter import Emitter, is_event_chunk
 from mosaik.machines.declarations.schedule import FireTimer, Schedule
 from mosaik.machines.state_machine import ApplyContext, Hasher, Internals, StateMachine
 from mosaik.machines.values.copying import copy_value
@@ -260,6 +260,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             self.__events.history,
             schedule=self.__timers,
             state_layout=definition.state.layout,
+            is_event_chunk=is_event_chunk,
             set_query_context=partial(vars(self).__setitem__, "_Machine__query_context"),
         )
 

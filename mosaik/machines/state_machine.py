@@ -149,6 +149,7 @@ class Internals(NamedTuple):
             cannot be rejected and return a number. It returns their results.
         state_layout: Describes what the bytes of a snapshot depend on, besides the state and the
             version. Members compare their digests only if it is equal.
+        is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
     """
 
     required_version: Callable[[Any], int]
@@ -163,6 +164,7 @@ class Internals(NamedTuple):
     authorize: Callable[[Caller, object], None] = _refuse_prefixes
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
     state_layout: Callable[[], str] = str
+    is_event_chunk: Callable[[bytes], bool] = lambda _: False
 
 
 @lru_cache(maxsize=256)

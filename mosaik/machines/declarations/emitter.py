@@ -34,6 +34,11 @@ def _to_plain(value: Any) -> Any:
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=_to_plain).encode
 
 
+def is_event_chunk(chunk: bytes) -> bool:
+    """Return True if a chunk of a snapshot belongs to the event history."""
+    return chunk.startswith(_MARK)
+
+
 class Emitter:
     """A machine's event history, and the events of the command that is being applied."""
 
@@ -75,6 +80,6 @@ class Emitter:
         first = next(remaining, None)
         remaining = remaining if first is None else chain([first], remaining)
         self.history.clear()
-        if first is not None and first.startswith(_MARK):
+        if first is not None and is_event_chunk(first):
             self.history.restore(chunk.removeprefix(_MARK) for chunk in remaining)
         return remaining

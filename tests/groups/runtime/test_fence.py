@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import make_dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 import pytest_asyncio
 
-from mosaik import Client, Consistency, Machine, Network, SnapshotPolicy, command, errors
+from mosaik import Client, Consistency, Machine, Network, Since, SnapshotPolicy, command, errors
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.force_new.plan import make_plan
 from mosaik.admin.inspect import inspect_store
@@ -334,3 +334,31 @@ async def test_member_with_renamed_class_is_not_fenced(cluster: Cluster) -> None
     await asyncio.sleep(2)
     assert len(machine_of(groups[2]).items) == 1
     assert not any(map(is_fenced, groups))
+
+
+@pytest.mark.slow
+async def test_upgrade_that_extends_emitted_record_fences_no_member(cluster: Cluster) -> None:
+    def shop(version: int) -> Any:
+        fields: list[Any] = [("size", int), ("note", Annotated[str, Since(2)], "")]
+        order: Any = make_dataclass("Order", fields[:version], frozen=True)
+
+        class Shop(Machine, name="shop", version=version):
+            count: int = 0
+
+            @command
+            def place(self) -> None:
+                self.emit("placed", order(1))
+
+        return Shop()
+
+    await cluster.form(shop(1), shop(1), shop(1))
+    groups = cluster.groups
+    await groups[0].execute(machine_of(groups[0]).__class__.place())
+    await groups[0].snapshot()  # The others will emit the event again, with the new code.
+    for n in range(3):
+        await cluster.stop(n)
+        await (await cluster.start(n, shop(2))).when().online()
+    await asyncio.sleep(2)
+    assert not any(map(is_fenced, groups.values()))
+    vars(machine_of(groups[0]))["count"] = 5
+    await until(lambda: is_fenced(groups[0]))

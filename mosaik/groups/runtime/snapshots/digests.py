@@ -8,6 +8,9 @@ versions of the machine and of mosaik, with the same class names. Every differen
 *outvoted* if a majority of the voters, and at least two, have one digest and it has another. Each member
 judges only itself; see `mosaik.groups.runtime.fence`.
 
+Emitted events outvote no member. They are kept as the code of that time encoded them, so after a correct
+upgrade they differ between a member that has replayed them and one that has restored them.
+
 Snapshot policies are local, so the members must be brought to take snapshots at the same index. When the
 leader's snapshot is due, it announces its commit index as a *snapshot point*. No member has applied more
 when the message arrives, because it would have learned a higher commit index later on the same bond. Each
@@ -26,6 +29,8 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from blake3 import blake3
+
 from mosaik._version import __version__
 from mosaik.consensus import View
 from mosaik.groups.bonds.bond import Bond
@@ -34,7 +39,7 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.state_machine import Hasher, StateMachine, internals_of
 from mosaik.primitives.hard_state import LogId
-from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 
 log = logging.getLogger("mosaik.groups")
 
@@ -47,6 +52,23 @@ CHECK_INTERVAL: Final = 60.0
 _IDLE_INTERVAL: Final = 600.0
 #: The pause after a check lasts at least this many times as long as the check.
 _PAUSE_FACTOR: Final = 100
+#: A digest has this many bytes for the state, and then as many for the emitted events.
+_HALF: Final = DIGEST_SIZE // 2
+
+
+class _SplitHasher:
+    """Hashes the state and the emitted events into the two halves of a digest."""
+
+    def __init__(self, state: Hasher, is_event_chunk: Callable[[bytes], bool]) -> None:
+        self._state = state
+        self._events = blake3()
+        self._is_event_chunk = is_event_chunk
+
+    def update(self, chunk: bytes, /) -> None:
+        (self._events if self._is_event_chunk(chunk) else self._state).update(chunk)
+
+    def digest(self) -> bytes:
+        return Digest.hash(self._state.digest())[:_HALF] + self._events.digest(_HALF)
 
 
 def _remember(digests: deque[StateDigest], new: StateDigest) -> None:
@@ -161,13 +183,15 @@ class StateDigests:
 
     def hasher(self) -> Hasher | None:
         """Return the hasher for a new snapshot, or None if there is no member to compare it with."""
-        return self._machine.state_digest() if self._peers() else None
+        if not self._peers() or (state := self._machine.state_digest()) is None:
+            return None
+        return _SplitHasher(state, internals_of(self._machine).is_event_chunk)
 
     def publish(self, last: LogId, digest: bytes) -> None:
         """Send and compare the digest of this node's state after the entry ``last``."""
         if self._port.fenced.value:
             return  # It must not help to outvote another member.
-        own = StateDigest(last, self._code, Digest.hash(digest))
+        own = StateDigest(last, self._code, Digest.from_bytes(digest))
         _remember(self._own, own)
         for bond in self._peers():
             bond.send(own)
@@ -198,11 +222,12 @@ class StateDigests:
         view = self._port.view
         voters = view.configuration.voters if view is not None else ()
         against = Counter(
-            theirs.digest
+            theirs.digest[:_HALF]
             for peer in {PeerId.from_bytes(voter.peer) for voter in voters}
             for theirs in self._received.get(peer, ())
-            if (theirs.last, theirs.code) == (own.last, own.code) and theirs.digest != own.digest
+            if (theirs.last, theirs.code) == (own.last, own.code)
         )
+        del against[own.digest[:_HALF]]
         # A sole voter against a learner does not show which of them is wrong.
         if max(against.values(), default=0) > max(len(voters) // 2, 1):
             self.on_outvoted(own.last.index)
