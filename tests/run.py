@@ -133,9 +133,8 @@ def main() -> int:
     # A shell starts background jobs with SIGINT ignored. Children inherit that, and some tests send SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     started = time.monotonic()
-    if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
-        # Hundreds of child processes would each compile every module. Cache apart from the sources.
-        os.environ["PYTHONPYCACHEPREFIX"] = str(ROOT / ".mosaik" / "bytecode")
+    # Hundreds of child processes would each compile every module.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     totals = run_selection(given.selection, given.pytest_arguments)
     counts = totals.outcomes
     print_costliest(totals.seconds)

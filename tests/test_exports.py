@@ -85,6 +85,7 @@ def test_public_name_has_one_meaning() -> None:
                 assert meanings.setdefault(name, value) is value, f"{module.__name__}.{name}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program",
     [
@@ -97,6 +98,7 @@ def test_import_loads_no_optional_dependency(program: str) -> None:
     assert not loaded_after(program) & set(HEAVY)
 
 
+@pytest.mark.slow
 def test_cli_help_loads_few_modules() -> None:
     loaded = loaded_after("from mosaik.cli import main; main(['--help'])")
     assert not loaded & {"asyncio", "cryptography", *HEAVY}
@@ -108,6 +110,7 @@ def test_version_matches_the_package_metadata() -> None:
     assert mosaik.__version__ == version("mosaik-raft")
 
 
+@pytest.mark.slow
 def test_lazy_import_reports_the_error_of_an_old_dependency() -> None:
     program = "import msgspec.inspect as old; del old.FrozenDictType; from mosaik import Network"
     done = subprocess.run(

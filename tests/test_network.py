@@ -91,6 +91,7 @@ async def test_nodes_of_different_networks_do_not_connect() -> None:
         assert len(one.discovery().catalog()) == len(two.discovery().catalog()) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_killed_and_closed_peers_are_both_noticed_at_once() -> None:
     async with Network("test") as one:
@@ -306,6 +307,7 @@ def _is_free(path: Path) -> bool:
     return True
 
 
+@pytest.mark.slow
 async def test_close_leaves_no_task_or_descriptor() -> None:
     async def run() -> None:
         async with Network("test") as one, Network("test", bootstrap=one.addresses) as two:

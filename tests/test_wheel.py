@@ -21,6 +21,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
     return zipfile.ZipFile(built)
 
 
+@pytest.mark.slow
 def test_wheel_contains_package_types_and_migrations(wheel: zipfile.ZipFile) -> None:
     names = set(wheel.namelist())
     assert {"mosaik/__init__.py", "mosaik/py.typed", "mosaik/migrations/env.py"} <= names

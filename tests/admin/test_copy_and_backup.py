@@ -326,6 +326,7 @@ def test_backup_path_generates_a_name_in_a_directory(tmp_path: Path) -> None:
 # -- restore ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 async def test_restored_log_gets_new_store_id_and_no_vote(
     source: Store, durable_backend: str, tmp_path: Path
 ) -> None:

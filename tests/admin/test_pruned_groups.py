@@ -89,6 +89,7 @@ async def test_new_cluster_from_backup_serves_snapshot(
     await require_serves(new, count)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pruned", [False, True])
 async def test_new_cluster_from_backup_keeps_reconfigured_settings(
     tmp_path: Path, is_pruned: bool

@@ -83,6 +83,7 @@ class _Dies(DiskEngine):
         super().commit(changes)
 
 
+@pytest.mark.slow
 def test_interrupted_rebind_leaves_the_log_under_its_old_identity(tmp_path: Path) -> None:
     disk = Disk()
     store = fill(Store(open_disk(disk, tmp_path)))

@@ -33,6 +33,7 @@ def compare(ours: Any, plain: Any, view: Callable[[Any], Any], *steps: tuple[Any
         assert (view(ours), submitted()) == (view(plain), before + 1), name
 
 
+@pytest.mark.slow
 def test_dict_matches_a_dict_also_with_none_as_a_value(network: Network) -> None:
     with Dict.writer(network, "dict", str, cast("type[object]", int | None), **OPTIONS) as ours:
         assert isinstance(ours, MutableMapping)
@@ -86,6 +87,7 @@ def test_set_matches_a_set(network: Network) -> None:
         )
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("kind", "name", "arguments"),
     [

@@ -27,6 +27,7 @@ def python(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=50)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", ["uvloop", pytest.param("asyncio", marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     "when", ["first", *(pytest.param(it, marks=pytest.mark.slow) for it in ("imported", "used"))]

@@ -142,6 +142,7 @@ def test_kv_on_another_machine_says_that_it_needs_key_value(network: Network) ->
                 use()
 
 
+@pytest.mark.slow
 def test_threads_that_share_a_lock_exclude_each_other(client: AnyClient) -> None:
     kv, lock = KV(client), Lock(client, "counter")
 

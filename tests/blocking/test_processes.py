@@ -40,6 +40,7 @@ def test_forked_child_inherits_no_lock_of_the_running_callback(loop: str) -> Non
     run("fork_while_loop_is_busy", loop)
 
 
+@pytest.mark.slow
 def test_exit_releases_locks_except_those_of_running_daemon_threads(
     network: Network, client: Client[Any, Any, Any]
 ) -> None:

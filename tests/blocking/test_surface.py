@@ -98,6 +98,7 @@ def test_blocking_class_has_the_members_of_the_async_one(name: str) -> None:
     assert extra - attributes == ONLY_BLOCKING.get(name, set())
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", PAIRS)
 def test_blocking_members_have_the_signatures_of_the_async_ones(name: str) -> None:
     ours, theirs = PAIRS[name]

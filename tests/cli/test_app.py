@@ -71,6 +71,7 @@ def test_key_generate_writes_private_file_and_never_overwrites(
     assert "cannot be created" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_storage_list_shows_builtin_backends() -> None:
     done = run("storage", "list", "--json")
     assert done.returncode == 0, done.stderr
@@ -83,7 +84,7 @@ def test_storage_list_shows_builtin_backends() -> None:
     assert "mosaik storage check" in table
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
@@ -247,6 +248,7 @@ def test_machine_is_key_value_unless_the_configuration_names_another(
     assert load_key_and_machine(named)[1].signature() == Map(str, str).signature()
 
 
+@pytest.mark.slow
 def test_node_prints_the_error_that_ended_its_group_once(tmp_path: Path) -> None:
     (tmp_path / "mosaik.toml").write_text("[network]\nname = 'x'\n[group]\nkey_file = 'group.key'")
     main(["key", "generate", str(tmp_path / "group.key")])

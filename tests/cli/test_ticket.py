@@ -24,6 +24,7 @@ def run_cli(capsys: Capsys, *arguments: str, status: int = 0) -> str:
     return out if status == 0 else out + err
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", ["eddsa", "es256", "es384", "es512", "hs256", "hs384", "hs512"])
 def test_issued_ticket_can_be_inspected_and_verified(
     kind: str, tmp_path: Path, capsys: Capsys

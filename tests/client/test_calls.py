@@ -80,6 +80,7 @@ async def test_session_keeps_the_numbers_of_a_retry_and_acknowledges_finished_co
     assert numbers(session, rest) == [(3, 3), (4, 3)]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "limits", [None, ClientsSection(max_requests=7), ClientsSection(max_bytes=1000)]
 )
@@ -142,6 +143,7 @@ async def test_call_from_another_thread_does_not_join_a_batch() -> None:
         assert (await first).result == "a"
 
 
+@pytest.mark.slow
 async def test_commands_between_many_denied_ones_enter_the_log_at_most_twice() -> None:
     credential = KEY.issue("web", role="write", prefixes=["own/"])
     keys = [f"{'other' if number % 3 == 1 else 'own'}/{number}" for number in range(90)]

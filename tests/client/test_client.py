@@ -161,6 +161,7 @@ def ticket(secret: SecretKey, ends: float) -> Ticket:
     return Ticket(CLASS, f"{secret.peer.hex()} 0 {ends}".encode())
 
 
+@pytest.mark.slow
 async def test_revoked_or_expired_ticket_disconnects_until_it_is_renewed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -207,6 +208,7 @@ async def test_client_from_a_members_file_connects_over_tls(tmp_path: Path) -> N
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 async def test_client_from_a_file_reads_its_ticket_for_each_connection(tmp_path: Path) -> None:
     issuer, secret = Es256SigningKey.random(), SecretKey.generate()
     tickets = JwtTicketBuilder(issuer).expires_in(timedelta(hours=1))
@@ -251,6 +253,7 @@ def test_invalid_argument_raises_config_error(argument: dict[str, Any], message:
         Client("app", **(valid | argument))
 
 
+@pytest.mark.slow
 def test_importing_the_client_loads_neither_consensus_nor_storage() -> None:
     program = "from mosaik import Client, GroupKey; import sys; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)

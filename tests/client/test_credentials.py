@@ -137,6 +137,7 @@ async def test_reader_cannot_append_to_the_log(kind: Kind) -> None:
         assert node.group.applied == before
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", [Kind.COMMAND, Kind.URGENT])
 @pytest.mark.parametrize("key", [WEB, OPS, KEY], ids=["write", "operator", "key"])
 async def test_client_cannot_submit_an_internal_command_or_a_stamp(
@@ -410,6 +411,7 @@ async def test_command_behind_a_revocation_in_the_log_is_not_applied(has_session
         assert await node.group.query(Audit.visitors()) == []
 
 
+@pytest.mark.slow
 async def test_member_that_missed_a_revocation_refuses_the_changes_of_an_operator(
     trio: Trio,
 ) -> None:
@@ -451,6 +453,7 @@ async def durable(directory: Path) -> AsyncGenerator[Member]:
             yield Member(hub, network, group)
 
 
+@pytest.mark.slow
 async def test_revocations_and_callers_survive_a_snapshot_a_restart_and_a_restore(
     tmp_path: Path,
 ) -> None:

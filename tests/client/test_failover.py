@@ -54,6 +54,7 @@ def lose_reply(cluster: Cluster, process: ClientProcess) -> asyncio.Task[Any]:
     return task
 
 
+@pytest.mark.slow
 def test_pipelined_commands_stay_in_order_while_client_moves_to_leader() -> None:
     with with_clients() as (cluster, clients):
         process = clients.new(cluster.followers[0])
@@ -64,7 +65,7 @@ def test_pipelined_commands_stay_in_order_while_client_moves_to_leader() -> None
         assert process.client.member == cluster.leader.peer_id
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("applied", [1, 600])
 def test_batches_that_lose_their_leader_halfway_are_applied_once_and_in_order(applied: int) -> None:
     with with_clients() as (cluster, clients):
@@ -87,6 +88,7 @@ def test_command_whose_reply_is_lost_is_applied_once() -> None:
         assert process.run(lambda client: client.query(VALUE)) == 2
 
 
+@pytest.mark.slow
 def test_command_in_doubt_is_not_repeated_after_its_session_is_evicted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -109,6 +111,7 @@ def test_evicted_idle_session_is_replaced_in_order(monkeypatch: pytest.MonkeyPat
         assert process.run(lambda client: add_many(client, 5)) == [3, 4, 5, 6, 7]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 def test_command_after_a_long_pause_survives_expired_session_and_failover(
     monkeypatch: pytest.MonkeyPatch, has_written: bool
@@ -131,6 +134,7 @@ def test_command_after_a_long_pause_survives_expired_session_and_failover(
         assert cluster.finish(task) == [value + 1, value + 2]
 
 
+@pytest.mark.slow
 def test_probe_of_a_live_session_keeps_awaited_results(monkeypatch: pytest.MonkeyPatch) -> None:
     with with_clients() as (cluster, clients):
         process = clients.new()
@@ -171,6 +175,7 @@ def test_client_that_knew_only_the_failed_leader_continues_soon(fault: str) -> N
         assert cluster.now - started < 3.0  # An election takes up to 1 s.
 
 
+@pytest.mark.slow
 def test_client_that_cannot_reach_the_leader_uses_a_follower() -> None:
     with with_clients() as (cluster, clients):
         process = clients.new(cluster.leader, *cluster.followers)
@@ -180,6 +185,7 @@ def test_client_that_cannot_reach_the_leader_uses_a_follower() -> None:
         assert cluster.now - started < 1.0
 
 
+@pytest.mark.slow
 def test_draining_leader_fails_no_command() -> None:
     with with_clients() as (cluster, clients):
         leader = cluster.leader
@@ -195,6 +201,7 @@ def test_draining_leader_fails_no_command() -> None:
         assert cluster.finish(task) == list(range(1, 61))
 
 
+@pytest.mark.slow
 def test_timeouts_without_quorum_tell_sent_commands_from_unsent_ones() -> None:
     with with_clients() as (cluster, clients):
         leader, followers = cluster.leader, cluster.followers
@@ -211,6 +218,7 @@ def test_timeouts_without_quorum_tell_sent_commands_from_unsent_ones() -> None:
         assert process.run(lambda client: client.query(VALUE, Consistency.WEAK)) == 1
 
 
+@pytest.mark.slow
 def test_each_call_fails_at_its_own_deadline() -> None:
     async def time_out(client: AnyClient, delay: float, timeout: float) -> float:
         await asyncio.sleep(delay)
@@ -231,6 +239,7 @@ def test_each_call_fails_at_its_own_deadline() -> None:
         assert process.run(run_all) == pytest.approx([timeout for _, timeout in calls], abs=0.05)
 
 
+@pytest.mark.slow
 def test_weak_query_on_a_stale_member_does_not_go_back_in_time() -> None:
     with with_clients() as (cluster, clients):
         leader, (stale, other) = cluster.leader, cluster.followers
@@ -245,6 +254,7 @@ def test_weak_query_on_a_stale_member_does_not_go_back_in_time() -> None:
         assert process.run(lambda client: client.query(VALUE, Consistency.WEAK)) == 1
 
 
+@pytest.mark.slow
 def test_long_poll_moves_to_another_member_and_keeps_its_deadline() -> None:
     with with_clients(KeyValue) as (cluster, clients):
         leader = cluster.leader

@@ -193,6 +193,7 @@ async def test_watches_leave_room_for_other_calls() -> None:
         assert [len(page.events) for page in await asyncio.gather(*polls)] == [1, 1]
 
 
+@pytest.mark.slow
 async def test_client_that_reads_nothing_gets_no_more_results_and_is_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -263,6 +264,7 @@ async def test_transport_limits_per_peer_do_not_apply_to_clients_of_one_host() -
             )
 
 
+@pytest.mark.slow
 async def test_deep_command_among_flat_ones_never_enters_the_log() -> None:
     deep = Transaction()
     for _ in range(MAX_NESTING // 2 + 1):

@@ -111,6 +111,7 @@ async def test_operator_finds_the_leader_and_moves_leadership(trio: Trio) -> Non
         assert [node.peer for node in (leader, other) if trio.groups[node].is_leader] == [chosen]
 
 
+@pytest.mark.slow
 async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(trio: Trio) -> None:
     leader, follower, dead = trio.nodes
     async with trio.operator(leader) as operator:
@@ -131,7 +132,7 @@ async def test_only_a_stopped_member_is_removed_and_only_with_a_quorum(trio: Tri
             await operator.remove(dead.peer)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False])
 async def test_one_of_two_voters_is_removed_while_it_runs(trio: Trio, is_leader: bool) -> None:
     leader, follower, dead = trio.nodes
@@ -148,6 +149,7 @@ async def test_one_of_two_voters_is_removed_while_it_runs(trio: Trio, is_leader:
             await operator.remove(stays.peer)
 
 
+@pytest.mark.slow
 async def test_only_durable_voter_of_two_is_not_removed() -> None:
     world, groups = World(), list[Group[Any, Any, Any]]()
     volatile, durable = await world.node(), await world.node()
@@ -179,6 +181,7 @@ async def test_voter_with_a_full_disk_is_not_counted_for_a_removal_or_a_transfer
             await operator.transfer_leadership(full.peer)
 
 
+@pytest.mark.slow
 async def test_first_status_shows_a_frozen_member_as_unreachable(
     trio: Trio, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,6 +193,7 @@ async def test_first_status_shows_a_frozen_member_as_unreachable(
     assert [each.peer for each in report.members if not each.bonded] == [frozen.peer.hex()]
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_status_works_and_changes_are_not_attempted(trio: Trio) -> None:
     survivor, *others = trio.nodes
     for node in others:
@@ -352,6 +356,7 @@ async def test_backup_holds_every_acknowledged_command(tmp_path: Path) -> None:
     assert contents.logs[0].snapshot is not None
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["changed", "truncated", "extended", "interrupted"])
 async def test_faulty_backup_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str

@@ -53,6 +53,7 @@ def restart(cluster: Cluster, node: SimNode, join_gap: float) -> None:
     cluster.run_for(0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("balancer", BALANCERS)
 def test_client_of_a_balancer_leaves_a_member_that_is_cut_off(balancer: str) -> None:
     with with_clients() as (cluster, clients):
@@ -62,6 +63,7 @@ def test_client_of_a_balancer_leaves_a_member_that_is_cut_off(balancer: str) -> 
         assert land_on(alone, clients, balancer).run(add) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("balancer", BALANCERS[:2])
 def test_client_leaves_a_cut_off_member_although_only_the_balancer_is_reachable(
     balancer: str, monkeypatch: pytest.MonkeyPatch
@@ -71,6 +73,7 @@ def test_client_leaves_a_cut_off_member_although_only_the_balancer_is_reachable(
     test_client_of_a_balancer_leaves_a_member_that_is_cut_off(balancer)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("balancer", BALANCERS[:2])
 def test_refusal_by_some_nodes_of_a_balancer_is_not_final(balancer: str) -> None:
     with with_clients() as (cluster, clients):
@@ -98,6 +101,7 @@ def test_operator_of_a_balancer_reaches_the_leader(monkeypatch: pytest.MonkeyPat
             assert clients.new().run(ask) == "leader"
 
 
+@pytest.mark.slow
 def test_stale_addresses_do_not_delay_a_bootstrap_address_that_comes_back() -> None:
     with with_clients() as (cluster, clients):
         node = cluster.followers[0]
@@ -138,6 +142,7 @@ def test_client_of_a_failed_leader_waits_for_a_slow_handshake_instead_of_startin
         assert len(contacted) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("delay", "least", "most"), [(0, 0, 1), (0.4, 2, 5)])
 def test_client_of_a_leaderless_member_waits_longer_after_a_slow_handshake(
     delay: float, least: float, most: float
@@ -174,6 +179,7 @@ def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger
     assert dialled_at["healthy"] - dialled_at["silent"] == pytest.approx(stagger, abs=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("was_connected", "join_gap"), [(True, 20), (False, 2)])
 def test_call_waits_between_the_joins_of_nodes_without_data_directory(
     was_connected: bool, join_gap: float
@@ -187,6 +193,7 @@ def test_call_waits_between_the_joins_of_nodes_without_data_directory(
         assert process.run(add) == 1
 
 
+@pytest.mark.slow
 def test_key_that_was_accepted_is_wrong_once_it_has_been_refused_for_long(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -207,6 +214,7 @@ def join(
     return builder.with_state_machine(machine).with_log_storage("sqlite").join()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_key", [OTHER_KEY, KEY], ids=["other key", "same key"])
 async def test_node_does_not_refuse_a_new_client_of_a_group_that_it_has_run(
     first_key: GroupKey, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -84,7 +84,7 @@ def slow(load: Load) -> object:
     return pytest.param(load, marks=pytest.mark.slow)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("load", [many_writes, huge_write, huge_event, slow(huge_reads)])
 def test_client_keeps_lock_and_connection_through_its_own_bulk(
     load: Load, monkeypatch: pytest.MonkeyPatch
@@ -93,6 +93,7 @@ def test_client_keeps_lock_and_connection_through_its_own_bulk(
     assert client_keeps_lock(load)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("load", [batch_of_member, slow(calls_of_member)])
 def test_follower_keeps_lock_through_its_own_bulk(load: Load) -> None:
     assert follower_keeps_lock(load)
@@ -119,6 +120,7 @@ def test_planted_bug_is_detected(bug: str, monkeypatch: pytest.MonkeyPatch) -> N
         assert scenario(load)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_upload", [False, True], ids=["large event", "own upload"])
 def test_watch_outlasts_its_timeout_while_the_link_moves_data(is_upload: bool) -> None:
     async def watch(client: Any) -> bytes | None:
@@ -137,6 +139,7 @@ def test_watch_outlasts_its_timeout_while_the_link_moves_data(is_upload: bool) -
         assert process.run(watch) == value
 
 
+@pytest.mark.slow
 def test_watch_without_a_quorum_times_out_although_the_link_moves_data() -> None:
     async def read_forever(client: Any) -> None:
         while True:

@@ -123,6 +123,7 @@ async def test_late_reader_restores_a_snapshot_and_wakes_waiters(
     assert view.version == once.version
 
 
+@pytest.mark.slow
 async def test_lagging_reader_goes_from_its_old_state_straight_to_the_snapshot(
     nodes: Nodes, node: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -268,6 +269,7 @@ async def test_invalid_type_or_option_raises_config_error(
         PriorityQueue.writer(node, *arguments, **(ALONE | options))
 
 
+@pytest.mark.slow
 async def test_pushes_through_a_leader_crash_are_each_applied_once(nodes: Nodes) -> None:
     options: OpenOptions = {"key": KEY, "consensus": fast(bootstrap_expect=3, forward_timeout=0.2)}
     vecs = [Vec.writer(await nodes.start(), "v", int, **options) for _ in range(3)]

@@ -123,6 +123,7 @@ async def run(start: Start, model: Any, script: list[Step]) -> None:
             version = real.version
 
 
+@pytest.mark.slow
 @every_case
 @settings(max_examples=25, deadline=None)
 @given(data=st.data())

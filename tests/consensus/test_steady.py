@@ -61,6 +61,7 @@ def with_faults(*faults: str) -> Scenario:
     return replace(scenarios.CHURN, seconds=5.0, joiners=3, faults=dict.fromkeys(faults, 1))
 
 
+@pytest.mark.slow
 def test_most_steps_of_a_healthy_group_are_routine() -> None:
     assert compare(0, replace(with_faults("crash"), fault_every=5.0)) > 0.6
 

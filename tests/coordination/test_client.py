@@ -72,6 +72,7 @@ async def test_waiters_for_locks_and_watches_do_not_share_a_limit() -> None:
         await waiters
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_election", [False, True])
 async def test_acquisition_cancelled_in_any_turn_of_the_loop_leaves_nothing(

@@ -33,6 +33,7 @@ def test_kv_reads_what_it_wrote() -> None:
         cluster.run(node, scenario(KV(cluster.group(node))))
 
 
+@pytest.mark.slow
 def test_items_and_delete_prefix_continue_past_one_page() -> None:
     keys = [f"k/{number:04}" for number in range(1100)]
 
@@ -53,6 +54,7 @@ def test_items_and_delete_prefix_continue_past_one_page() -> None:
         cluster.run(cluster.leader, scenario(KV(cluster.group(cluster.leader))))
 
 
+@pytest.mark.slow
 def test_page_of_the_past_continues_behind_a_step_of_later_keys() -> None:
     async def scenario(kv: KV) -> None:
         revision = await kv.put("z", b"", ttl=60)
@@ -85,6 +87,7 @@ def test_released_lease_deletes_its_keys_and_fails_later_writes() -> None:
         cluster.run(node, scenario(KV(cluster.group(node))))
 
 
+@pytest.mark.slow
 def test_puts_are_applied_exactly_once_through_leader_crashes() -> None:
     revisions: list[int] = []
 

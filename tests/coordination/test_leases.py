@@ -280,6 +280,7 @@ def run_on_several_schedules(scenario: Scenario) -> None:
             scenario(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", [scenario for scenario, _ in CASES])
 def test_lease_rule_holds(scenario: Scenario) -> None:
     run_on_several_schedules(scenario)
@@ -295,6 +296,7 @@ def test_planted_bug_violates_the_rule(
         run_on_several_schedules(scenario)
 
 
+@pytest.mark.slow
 def test_checkpoints_thin_out_for_long_ttls_and_stop_with_the_last_lease() -> None:
     with simulated() as cluster:
         leader = cluster.leader
@@ -311,6 +313,7 @@ def test_checkpoints_thin_out_for_long_ttls_and_stop_with_the_last_lease() -> No
         assert entries_in(3) == 0
 
 
+@pytest.mark.slow
 def test_leader_that_replays_its_log_continues_from_the_last_checkpoint() -> None:
     with simulated() as cluster:
         cluster.execute(cluster.leader, Put("a", b"", ttl=3))
@@ -325,6 +328,7 @@ def test_leader_that_replays_its_log_continues_from_the_last_checkpoint() -> Non
         assert not exists(cluster, cluster.leader, "a")
 
 
+@pytest.mark.slow
 def test_wall_clock_jumps_do_not_change_a_ttl() -> None:
     with simulated() as cluster:
         leader = cluster.leader
@@ -339,6 +343,7 @@ def test_wall_clock_jumps_do_not_change_a_ttl() -> None:
         assert not exists(cluster, leader, "a")
 
 
+@pytest.mark.slow
 def test_key_expires_after_all_members_restart_from_snapshots() -> None:
     with simulated(snapshot_entries=1000) as cluster:
         cluster.execute(cluster.leader, Put("a", b"", ttl=3))
@@ -353,6 +358,7 @@ def test_key_expires_after_all_members_restart_from_snapshots() -> None:
         assert not exists(cluster, leader, "a")
 
 
+@pytest.mark.slow
 def test_more_timers_than_fit_one_turn_all_fire() -> None:
     async def fill(kv: KV) -> None:
         for batch in range(6):
@@ -366,6 +372,7 @@ def test_more_timers_than_fit_one_turn_all_fire() -> None:
         assert cluster.run(leader, KV(cluster.group(leader)).page()).items == ()
 
 
+@pytest.mark.slow
 def test_lost_lease_signals_and_raises_at_the_end_of_its_block() -> None:
     async def work(lock: Lock) -> None:
         async with lock as lease:

@@ -50,6 +50,7 @@ def test_waiters_acquire_in_order_and_each_is_woken_once(monkeypatch: pytest.Mon
     assert len(polls) == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout", [0, 0.5])
 def test_held_lock_raises_after_the_timeout_and_leaves_no_waiter(timeout: float) -> None:
     async def scenario(group: AnyGroup) -> None:
@@ -66,6 +67,7 @@ def test_held_lock_raises_after_the_timeout_and_leaves_no_waiter(timeout: float)
         cluster.run(node, scenario(cluster.group(node)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_held", [False, True])
 def test_acquire_cancelled_at_any_moment_leaves_nothing_behind(is_held: bool) -> None:
     async def scenario(lock: Lock) -> None:
@@ -84,6 +86,7 @@ def test_acquire_cancelled_at_any_moment_leaves_nothing_behind(is_held: bool) ->
         cluster.run(node, scenario(Lock(cluster.group(node), "job")))
 
 
+@pytest.mark.slow
 def test_release_during_an_outage_longer_than_the_timeout_frees_the_lock_when_it_ends() -> None:
     with simulated() as cluster:
         node = cluster.followers[0]
@@ -101,6 +104,7 @@ def test_release_during_an_outage_longer_than_the_timeout_frees_the_lock_when_it
         assert cluster.run(node, lock.state()).holder is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_acquire_whose_reply_is_lost_withdraws_after_the_outage(
     is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
@@ -125,6 +129,7 @@ def test_acquire_whose_reply_is_lost_withdraws_after_the_outage(
         cluster.run_until(lambda: cluster.run(leader, lock.state()).holder is None, limit=20)
 
 
+@pytest.mark.slow
 def test_waiter_finds_its_grant_after_the_event_was_compacted() -> None:
     with simulated(partial(KeyValue, history_events=2)) as cluster:
         leader, node = cluster.leader, cluster.followers[0]
@@ -139,6 +144,7 @@ def test_waiter_finds_its_grant_after_the_event_was_compacted() -> None:
         assert cluster.finish(waiter).token == first.token + 1
 
 
+@pytest.mark.slow
 def test_waiter_whose_lease_expired_queues_again() -> None:
     with simulated() as cluster:
         leader, node = cluster.leader, cluster.followers[0]

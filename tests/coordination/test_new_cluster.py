@@ -97,7 +97,7 @@ async def site(tmp_path: Path, way: str) -> AsyncIterator[Site]:
     await site.stop()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ALL)
 async def test_lease_is_lost_at_first_contact_with_next_cluster_and_is_not_alive_there(
     site: Site,
@@ -122,7 +122,7 @@ async def test_lease_is_lost_at_first_contact_with_next_cluster_and_is_not_alive
         assert (await group.execute(Renew(new))).result
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("way", CONTINUED)
 async def test_inherited_lease_keeps_lock_and_keys_until_it_expires(site: Site) -> None:
     group = await site.start()
@@ -147,6 +147,7 @@ async def test_inherited_lease_keeps_lock_and_keys_until_it_expires(site: Site) 
             assert successor.token > brief.token
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("way", LATER)
 async def test_revisions_start_above_wall_clock_and_earlier_ones_are_compacted(site: Site) -> None:
     site.machine = Seats
@@ -167,6 +168,7 @@ async def test_revisions_start_above_wall_clock_and_earlier_ones_are_compacted(s
             await anext(watch(group, since=0))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("way", ["volatile", "wiped"])
 async def test_reads_of_a_client_do_not_continue_in_next_cluster(site: Site) -> None:
     keys = [Put(f"k{number}", bytes(200_000)) for number in range(3)]
@@ -193,6 +195,7 @@ async def test_reads_of_a_client_do_not_continue_in_next_cluster(site: Site) -> 
         await leaders.aclose()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("way", CONTINUED)
 async def test_idempotency_key_outlasts_its_cluster(site: Site) -> None:
     first = await (await site.start()).execute(Put("k", b""), idempotency_key="a")
@@ -202,7 +205,7 @@ async def test_idempotency_key_outlasts_its_cluster(site: Site) -> None:
     assert (repeat, repeat.result) == (first, first.result)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("way", CONTINUED)
 async def test_member_that_joins_or_leaves_new_cluster_keeps_its_leases_and_revision(
     site: Site, tmp_path: Path
@@ -238,6 +241,7 @@ async def test_collection_version_of_earlier_cluster_is_never_reached() -> None:
     assert versions[0] < versions[1]
 
 
+@pytest.mark.slow
 async def test_handles_of_member_that_outlives_its_volatile_cluster_fail() -> None:
     hub, secrets = MemoryHub(), [SecretKey.generate() for _ in range(3)]
     networks: list[Network] = []

@@ -88,6 +88,7 @@ def test_request_within_the_prefixes_is_permitted() -> None:
         authorize(CALLER, request)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("outside", OUTSIDE, ids=ascii)
 def test_request_that_reaches_beyond_the_prefixes_is_refused(outside: object) -> None:
     with pytest.raises(PermissionDenied):

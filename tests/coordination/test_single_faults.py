@@ -81,7 +81,7 @@ FAULTS: dict[str, Callable[[Cluster, SimNode], object]] = {
 }
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_default_lock_survives_a_fault_of_the_leader(cluster: Cluster, fault: str) -> None:
     held, leader = hold_lock(cluster), cluster.leader
@@ -116,6 +116,7 @@ def resigns_while_all_disks_are_slow(cluster: Cluster) -> bool:
     return resign.called or group.term != term
 
 
+@pytest.mark.slow
 def test_leader_stays_and_all_report_it_when_all_disks_are_slow(cluster: Cluster) -> None:
     assert not resigns_while_all_disks_are_slow(cluster)
     for node in cluster.nodes:

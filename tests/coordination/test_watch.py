@@ -58,6 +58,7 @@ def resume_at_every_revision(cluster: Cluster) -> None:
     assert follower.core.view.pruned_index > 0  # It took no snapshot itself.
 
 
+@pytest.mark.slow
 def test_watch_resumed_at_every_revision_sees_everything_or_compacted() -> None:
     with simulated(partial(KeyValue, history_events=KEPT), snapshot_entries=1000) as cluster:
         resume_at_every_revision(cluster)
@@ -95,6 +96,7 @@ def test_waiting_watch_continues_through_an_election_and_a_snapshot_install() ->
         assert [event.revision for event in cluster.finish(task)] == list(range(2, 42))
 
 
+@pytest.mark.slow
 def test_idle_watch_is_neither_woken_nor_compacted_by_other_keys() -> None:
     async def scenario(group: AnyGroup) -> None:
         kv = KV(group)
@@ -112,6 +114,7 @@ def test_idle_watch_is_neither_woken_nor_compacted_by_other_keys() -> None:
         cluster.run(cluster.leader, scenario(cluster.group(cluster.leader)))
 
 
+@pytest.mark.slow
 def test_watch_without_since_starts_now_and_hides_lock_events() -> None:
     async def scenario(group: AnyGroup) -> None:
         kv = KV(group)
@@ -131,6 +134,7 @@ def test_watch_without_since_starts_now_and_hides_lock_events() -> None:
         cluster.run(cluster.leader, scenario(cluster.group(cluster.leader)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_leader", [False, True])
 def test_watch_without_quorum_raises_and_continues_afterwards(on_leader: bool) -> None:
     with simulated() as cluster:
@@ -145,6 +149,7 @@ def test_watch_without_quorum_raises_and_continues_afterwards(on_leader: bool) -
         assert cluster.run(node, anext(events)) == Event(2, "a", b"1")
 
 
+@pytest.mark.slow
 def test_revision_ahead_of_the_member_waits_but_ahead_of_the_group_is_compacted() -> None:
     with simulated() as cluster:
         leader, node = cluster.leader, cluster.followers[0]
@@ -217,6 +222,7 @@ class Notes(Machine, name="notes"):
         return self.count
 
 
+@pytest.mark.slow
 def test_emit_accepts_any_key_and_size_and_watchers_miss_nothing() -> None:
     with simulated(Notes) as cluster:
         node = cluster.followers[0]
@@ -229,6 +235,7 @@ def test_emit_accepts_any_key_and_size_and_watchers_miss_nothing() -> None:
             cluster.run(node, take(events, 1))
 
 
+@pytest.mark.slow
 def test_waiting_watch_gets_a_later_event_of_a_revision_with_its_details() -> None:
     async def scenario(kv: KV) -> None:
         await kv.put("b", b"1")
@@ -242,6 +249,7 @@ def test_waiting_watch_gets_a_later_event_of_a_revision_with_its_details() -> No
         cluster.run(cluster.leader, scenario(KV(cluster.group(cluster.leader))))
 
 
+@pytest.mark.slow
 def test_lock_is_handed_over_after_more_events_than_one_request_scans(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

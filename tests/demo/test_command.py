@@ -12,6 +12,8 @@ import pytest
 from examples.demo.load import library_records
 from mosaik.storage import list_backends
 
+pytestmark = pytest.mark.slow
+
 
 def demo(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
@@ -24,7 +26,6 @@ def demo(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize(("backend", "kills"), [("sqlite", 1), ("lmdb", 2), ("rocksdb", 2)])
 def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
     row = next(each for each in list_backends() if each.scheme == backend)
@@ -42,7 +43,6 @@ def test_demo_loses_no_acknowledged_command(backend: str, kills: int) -> None:
     assert "could not be reached" not in done.stderr
 
 
-@pytest.mark.slow
 def test_demo_without_kills_prints_summary_and_keeps_directory(tmp_path: Path) -> None:
     done = demo("--kills", "0", "--directory", str(tmp_path / "demo"))
     assert done.returncode == 0, done.stderr
@@ -52,7 +52,6 @@ def test_demo_without_kills_prints_summary_and_keeps_directory(tmp_path: Path) -
     assert (tmp_path / "demo" / "node-1").is_dir()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -69,7 +68,6 @@ def test_demo_reports_invalid_arguments(arguments: list[str], message: str) -> N
     assert message in last
 
 
-@pytest.mark.slow
 def test_demo_refuses_nonempty_directory(tmp_path: Path) -> None:
     (tmp_path / "something").touch()
     done = demo("--directory", str(tmp_path))
@@ -77,7 +75,6 @@ def test_demo_refuses_nonempty_directory(tmp_path: Path) -> None:
     assert "is not empty" in done.stderr
 
 
-@pytest.mark.slow
 def test_demo_refuses_unknown_backend_before_starting() -> None:
     done = demo("--backend", "sqlit")
     assert done.returncode == 1
@@ -85,7 +82,6 @@ def test_demo_refuses_unknown_backend_before_starting() -> None:
     assert "did you mean sqlite?" in line or "no storage backend is called 'sqlit'" in line
 
 
-@pytest.mark.slow
 def test_demo_refuses_volatile_backend() -> None:
     done = demo("--backend", "memory")
     assert done.returncode == 1

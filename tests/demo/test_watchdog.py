@@ -41,6 +41,7 @@ def sends_heartbeats(_pid: int) -> Activity:
     return Activity(cpu_seconds=time.monotonic() * 0.01)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("activity", [computes, waits_for_the_disk])
 async def test_watchdog_waits_for_a_busy_node_and_says_so(
     monkeypatch: pytest.MonkeyPatch, activity: Callable[[int], Activity]

@@ -32,6 +32,7 @@ def web_server(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     writer.close()
 
 
+@pytest.mark.slow
 async def test_each_bootstrap_failure_is_logged_with_its_cause(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -161,6 +161,7 @@ async def test_crashed_peer_stays_in_catalog_until_purged(net: Net) -> None:
     assert two.peer in one.discovery.catalog()
 
 
+@pytest.mark.slow
 async def test_purge_emits_peer_departed(net: Net) -> None:
     # With a running clock, live nodes renew every 0.1 s and entries expire after 0.6 s.
     def running() -> int:

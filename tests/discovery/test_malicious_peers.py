@@ -476,6 +476,7 @@ async def test_full_node_refers_dialler_to_other_peers(net: Net, attacker: Attac
     assert referred == {node.peer for node in nodes}
 
 
+@pytest.mark.slow
 async def test_large_catalog_does_not_block_event_loop(net: Net, attacker: Attacker) -> None:
     (one,) = await net.full(1)
     keys = [SecretKey.generate() for _ in range(600)]
@@ -518,7 +519,7 @@ def is_flooded(node: Node) -> bool:
     return len(node.discovery.catalog()) > 50 and not node.discovery._gossip._work
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"max_peers": 100}, {"max_bytes": 20_000}])
 async def test_flooded_catalog_still_admits_neighbours(net: Net, limits: dict[str, Any]) -> None:
     from tests.discovery.conftest import Attacker

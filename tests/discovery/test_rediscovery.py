@@ -222,6 +222,7 @@ async def test_nodes_find_each_other_through_shared_host_name(named: NamedNodes)
     await until(lambda: all(len(node.catalog()) == 2 for node in nodes))
 
 
+@pytest.mark.slow
 async def test_separate_halves_merge_through_shared_host_name(named: NamedNodes) -> None:
     """Each name first resolves to one half, so every node already has a neighbour at its name."""
     named.answers = {"here": [1, 2], "there": [3, 4]}

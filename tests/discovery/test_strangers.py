@@ -67,6 +67,7 @@ async def test_false_peers_delay_neither_a_bootstrap_nor_a_new_member(
         await until(lambda: all(len(group.bonds()) == 2 for group in groups))
 
 
+@pytest.mark.slow
 async def test_member_client_and_operator_connect_while_strangers_have_no_budget() -> None:
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(Network("n"))

@@ -17,6 +17,8 @@ from tests.docs.pages import PAGES, README, ROOT, is_file_block
 
 #: Code blocks in these languages are not run.
 NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash"}
+#: These run the simulator, start processes or wait for default timeouts.
+SLOW_PAGES = {"testing.md", "check-linearizability.md", "join-a-group.md"}
 FENCE = re.compile(r"^ *```(.*)$", re.MULTILINE)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
@@ -41,7 +43,13 @@ def empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize(
-    "page", [page for page in PAGES if page != README and blocks(page)], ids=name
+    "page",
+    [
+        pytest.param(page, marks=[pytest.mark.slow] * (page.name in SLOW_PAGES))
+        for page in PAGES
+        if page != README and blocks(page)
+    ],
+    ids=name,
 )
 def test_python_blocks_of_a_page_run_in_order(page: Path, empty_directory: Path) -> None:
     namespace: dict[str, Any] = {"__name__": "__main__"}

@@ -74,6 +74,7 @@ async def test_unknown_method_is_unimplemented_with_a_sentence(
         assert (await http.get("/v2/keys")).status_code == 404
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("data", "expected"),
     [
@@ -97,6 +98,7 @@ async def test_bad_grpc_message_fails_only_its_call(
     assert (await client.call("Put", key=b"a")).header.revision == 2
 
 
+@pytest.mark.slow
 async def test_bad_json_fails_only_its_request(member: Member) -> None:
     bodies = [
         "{",

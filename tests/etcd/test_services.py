@@ -19,6 +19,7 @@ from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, mem
 from tests.waiting import until
 
 
+@pytest.mark.slow
 async def test_members_list_each_others_urls(tmp_path: Path) -> None:
     async with members(tmp_path, 3) as nodes, connect(nodes[2].address) as client:
         reply = await client.call("MemberList", linearizable=True)
@@ -27,6 +28,7 @@ async def test_members_list_each_others_urls(tmp_path: Path) -> None:
         }
 
 
+@pytest.mark.slow
 async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path) -> None:
     hub = MemoryHub()
     async with members(tmp_path, 3, hub) as nodes, connect(nodes[0].address) as client:
@@ -52,7 +54,7 @@ async def test_isolated_member_serves_only_what_needs_no_leader(tmp_path: Path) 
             assert reply.kvs[0].value == b"new"
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_write_in_flight_at_a_failover_is_applied_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_tls: bool
@@ -129,6 +131,7 @@ async def test_abandoned_lock_call_keeps_the_place_of_its_repeat(client: GrpcCli
     assert (await repeat.receive()).key == b"job/2"
 
 
+@pytest.mark.slow
 async def test_applied_transaction_whose_read_is_lost_does_not_look_rejected(
     member: Member, client: GrpcClient
 ) -> None:

@@ -56,6 +56,7 @@ async def test_certificate_without_a_role_can_do_nothing(
             await client.call("Range", key=b"a")
 
 
+@pytest.mark.slow
 async def test_reader_cannot_write_in_either_protocol(member: Member, authority: Authority) -> None:
     async with connect(member.address, authority.context("reader")) as client:
         assert (await client.call("Range", key=b"a")).count == 0
@@ -71,6 +72,7 @@ async def test_reader_cannot_write_in_either_protocol(member: Member, authority:
             assert reply.status_code == status
 
 
+@pytest.mark.slow
 async def test_prefixes_bind_keys_transactions_locks_and_watches(
     member: Member, authority: Authority
 ) -> None:
@@ -96,6 +98,7 @@ async def test_prefixes_bind_keys_transactions_locks_and_watches(
         assert (await refused.receive()).cancel_reason == "etcdserver: permission denied"
 
 
+@pytest.mark.slow
 async def test_lease_belongs_to_the_name_that_granted_it(
     member: Member, authority: Authority
 ) -> None:
@@ -127,6 +130,7 @@ async def revoke(member: Member, name: str) -> None:
     await member.group._running.requests.change_access(Access(revoked=frozenset([name])))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("method", "fields"), [("LeaseLeases", {}), ("Range", {"key": b"a", "revision": 2**62})]
 )
@@ -178,6 +182,7 @@ async def test_revocation_ends_idle_calls_and_connections(
         assert (await holder.call("Status")).leader
 
 
+@pytest.mark.slow
 def test_large_reply_passes_through_tls_on_uvloop(tmp_path: Path, authority: Authority) -> None:
     async def run() -> None:
         async with (

@@ -22,6 +22,7 @@ async def revisions(stream: Stream, last: int) -> list[int]:
     return seen
 
 
+@pytest.mark.slow
 async def test_watch_that_is_not_read_holds_one_reply_and_loses_nothing(
     member: Member, client: GrpcClient
 ) -> None:
@@ -49,6 +50,7 @@ async def test_watch_that_falls_behind_a_compaction_is_canceled(
     assert (reply.canceled, reply.compact_revision) == (True, 4)
 
 
+@pytest.mark.slow
 async def test_reply_holds_a_whole_revision(member: Member, client: GrpcClient) -> None:
     await member.group.execute_many([Put(f"k{n}", b"") for n in range(2500)])
     live = await client.watch(**ALL)
@@ -74,6 +76,7 @@ async def test_watch_is_not_scanned_for_other_keys(
     assert scans == ["", "7"]
 
 
+@pytest.mark.slow
 async def test_progress_follows_all_earlier_events(member: Member, client: GrpcClient) -> None:
     await member.group.execute_many([Put(f"k{n}", b"") for n in range(2500)])
     stream = client.open("Watch")

@@ -36,6 +36,7 @@ def test_recorded_messages_keep_their_meaning_and_their_bytes() -> None:
             assert (show(value), codecs()[name].encode(value).hex()) == (meaning, digits), name
 
 
+@pytest.mark.slow
 def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> None:
     sampled = set(re.findall(r"(\w+)\(", (RECORDED / "messages.txt").read_text()))
     missing = {

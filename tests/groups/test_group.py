@@ -141,6 +141,7 @@ async def test_group_keeps_state_after_leader_crash(world: World) -> None:
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_isolated_leader_serves_no_command_and_no_strong_query(world: World) -> None:
     nodes, groups = await formed(world)
     leader = next(i for i, node in enumerate(nodes) if node.peer == groups[0].leader)
@@ -166,6 +167,7 @@ async def test_isolated_leader_serves_no_command_and_no_strong_query(world: Worl
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_truncated_command_is_retried(world: World) -> None:
     nodes, groups = await formed(world)
     leader = next(i for i, node in enumerate(nodes) if node.peer == groups[0].leader)
@@ -181,6 +183,7 @@ async def test_truncated_command_is_retried(world: World) -> None:
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_close_transfers_leadership_and_keeps_membership(world: World) -> None:
     nodes, groups = await formed(world)
     stores = [group._running.storage for group in groups]
@@ -230,6 +233,7 @@ async def test_transfer_leadership_makes_target_leader(world: World) -> None:
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_second_join_returns_handle_to_same_group(world: World) -> None:
     node = await world.node()
     store = FakeStore()
@@ -431,6 +435,7 @@ async def test_garbage_collected_handle_warns_and_closes_group(world: World) -> 
     await asyncio.wait_for(task, 2)
 
 
+@pytest.mark.slow
 async def test_query_accepts_consistency_as_text_and_refuses_typo(world: World) -> None:
     nodes = [await world.node() for _ in range(3)]
     groups = [join(node, config=fast(bootstrap_expect=3)) for node in nodes]
@@ -446,6 +451,7 @@ async def test_query_accepts_consistency_as_text_and_refuses_typo(world: World) 
     await groups[0].close()
 
 
+@pytest.mark.slow
 async def test_missing_initial_voters_are_logged(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -35,6 +35,7 @@ def test_key_is_hidden_in_repr_and_survives_pickle() -> None:
     assert copy.copy(key) == copy.deepcopy(key) == key
 
 
+@pytest.mark.slow
 def test_from_secret_and_from_passphrase_derive_different_keys() -> None:
     word = "correct horse"
     assert GroupKey.from_secret(word) == GroupKey.from_secret(word.encode())

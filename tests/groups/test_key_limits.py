@@ -36,6 +36,7 @@ async def use(group: CounterGroup, keys: str) -> list[str]:
     return [each.code for each in (await group.inspect()).problems]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_limit_is_reported_early_and_entries_replay_under_their_own(
     tmp_path: Path, has_snapshot: bool
@@ -56,6 +57,7 @@ async def test_limit_is_reported_early_and_entries_replay_under_their_own(
         assert (await group.inspect()).idempotency_keys == 6
 
 
+@pytest.mark.slow
 def test_longer_period_keeps_live_keys_and_revives_no_expired_one() -> None:
     with with_clients() as (cluster, _):
         node = cluster.followers[0]

@@ -70,6 +70,7 @@ async def test_collections_finish_one_by_one_and_report_the_rest(nodes: Nodes) -
     await nodes.close()
 
 
+@pytest.mark.slow
 async def test_member_without_the_new_key_cannot_hold_up_the_rotation(nodes: Nodes) -> None:
     groups = await join(nodes, BOTH, BOTH, KEY.successor())
     thief = nodes.started[2]

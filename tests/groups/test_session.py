@@ -64,7 +64,7 @@ def test_commands_in_flight_when_the_leader_crashes_are_applied_once_in_order(de
         assert (before.result().result, batch.result().results) == (1, list(range(2, 602)))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot_entries", [0, 10], ids=["log", "snapshot"])
 def test_command_whose_reply_is_lost_gets_its_result(snapshot_entries: int) -> None:
     with simulated(Counter, snapshot_entries=snapshot_entries) as cluster:
@@ -80,6 +80,7 @@ def test_command_whose_reply_is_lost_gets_its_result(snapshot_entries: int) -> N
         assert bool(restored) == bool(snapshot_entries)
 
 
+@pytest.mark.slow
 def test_abandoned_and_cancelled_commands_block_nothing() -> None:
     with simulated(Counter) as cluster:
         node = cluster.followers[0]
@@ -98,6 +99,7 @@ def test_abandoned_and_cancelled_commands_block_nothing() -> None:
         assert first.result().result == 1
 
 
+@pytest.mark.slow
 def test_command_that_timed_out_as_offline_is_not_sent_to_the_next_leader() -> None:
     with simulated(Counter) as cluster:
         leader, node = cluster.leader, cluster.followers[0]
@@ -109,6 +111,7 @@ def test_command_that_timed_out_as_offline_is_not_sent_to_the_next_leader() -> N
         assert cluster.finish(add(cluster, node, 100)).result == first.result().result + 100 == 101
 
 
+@pytest.mark.slow
 def test_command_in_doubt_is_not_repeated_in_a_new_session(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_table, "MAX_SESSIONS", 1)
     with simulated(Counter, snapshot_entries=10) as cluster:
@@ -124,6 +127,7 @@ def test_command_in_doubt_is_not_repeated_in_a_new_session(monkeypatch: pytest.M
         assert cluster.finish(add(cluster, node, 1)).result == 6
 
 
+@pytest.mark.slow
 def test_command_of_an_expired_session_does_not_follow_a_later_feed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -139,6 +143,7 @@ def test_command_of_an_expired_session_does_not_follow_a_later_feed(
         assert cluster.finish(add(cluster, node, 100)).result == 110
 
 
+@pytest.mark.slow
 def test_command_after_its_session_has_expired_survives_a_failover(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -152,6 +157,7 @@ def test_command_after_its_session_has_expired_survives_a_failover(
         assert cluster.finish(add(cluster, node, 1, timeout=60)).result == 1
 
 
+@pytest.mark.slow
 def test_group_has_no_session_or_deadline_unless_it_executes() -> None:
     with simulated(Counter) as cluster:
         node = cluster.leader
@@ -196,6 +202,7 @@ def test_key_covers_the_command_as_it_is_decoded() -> None:
     assert first == equal != other
 
 
+@pytest.mark.slow
 def test_new_key_in_a_full_table_is_offline_and_a_dropped_result_is_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -217,6 +224,7 @@ def test_new_key_in_a_full_table_is_offline_and_a_dropped_result_is_unavailable(
         assert value(cluster, node) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", Consistency)
 def test_query_at_returns_the_index_of_the_state(consistency: Consistency) -> None:
     with with_clients() as (cluster, clients):

@@ -132,6 +132,7 @@ async def test_leaders_spread_under_load_and_no_command_fails(
     await close(handles)
 
 
+@pytest.mark.slow
 async def test_reluctant_node_gives_up_all_its_groups(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -183,6 +184,7 @@ async def test_chosen_leader_stays_until_a_bond_changes(misplaced: Pair) -> None
     await move()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "change", [{"draining": True}, {"problems": ("disk_full",)}, {"applied": 0}], ids=str
 )
@@ -196,6 +198,7 @@ async def test_leader_does_not_move_to_unfit_node(misplaced: Pair, change: dict[
     assert leader.is_leader
 
 
+@pytest.mark.slow
 async def test_delay_restarts_with_new_bond_and_doubles_with_each_move(misplaced: Pair) -> None:
     leader, target = misplaced
     spreader, running = LeaderSpreader(list), leader._running

@@ -123,6 +123,7 @@ def test_commit_history_returns_only_an_index_that_is_old_enough(
         assert history.old_index() == 199
 
 
+@pytest.mark.slow
 async def test_full_disk_of_one_member_shows_on_the_others(world: World) -> None:
     (_, _, leader), (_, store, full), (_, _, other) = await three(world)
     store.fail = lambda _: StorageFull(SECRET)
@@ -138,6 +139,7 @@ async def test_full_disk_of_one_member_shows_on_the_others(world: World) -> None
     await close_all([leader, full, other])
 
 
+@pytest.mark.slow
 async def test_majority_with_full_disks_is_no_quorum_on_every_member(world: World) -> None:
     replicas = await three(world)
     groups = [group for _, _, group in replicas]

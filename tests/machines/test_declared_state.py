@@ -98,6 +98,7 @@ ACCESSES: dict[str, Callable[[Any], Any]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("access", ACCESSES)
 def test_snapshot_of_a_large_dict_is_unaffected_by_any_access_to_its_values(access: str) -> None:
     machine, without_snapshot, restored = many_lists(), many_lists(), Lists()
@@ -134,6 +135,7 @@ def test_query_that_assigns_state_fails() -> None:
         Lists().query(Lists.clear())
 
 
+@pytest.mark.slow
 def test_large_state_is_restored_in_order_from_bounded_chunks() -> None:
     source, target = filled(9000), filled(3)
     source.nested.clear()

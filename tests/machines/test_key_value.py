@@ -100,6 +100,7 @@ class Model:
                 )
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(st.lists(COMMANDS, min_size=10, max_size=30))
 def test_store_matches_a_model_its_events_and_a_restored_replica(commands: list[Any]) -> None:
@@ -127,6 +128,7 @@ def test_store_matches_a_model_its_events_and_a_restored_replica(commands: list[
     )
 
 
+@pytest.mark.slow
 def test_sorted_items_match_a_dict_while_segments_split_and_empty() -> None:
     rng, items, model = random.Random(1), SortedItems(), dict[str, Item]()
     for put_rate in (0.9, 0.0, 0.5):

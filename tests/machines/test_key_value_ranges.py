@@ -144,6 +144,7 @@ def summary(page: Any) -> tuple[list[Any], bool, int]:
     return [(it.key, it.value, it.version) for it in page.items], page.more, page.count
 
 
+@pytest.mark.slow
 async def test_read_in_steps_sees_one_state_despite_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "MAX_PAGE_ITEMS", 2)
     monkeypatch.setattr(reads, "MAX_SCANNED", 3)

@@ -278,6 +278,7 @@ BAD_BODIES: Final = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("body", BAD_BODIES)
 def test_invalid_declaration_fails_when_the_class_is_defined(body: str) -> None:
     source = "class Bad(Seats, version=2):\n    " + body.replace("\n", "\n    ")

@@ -169,6 +169,7 @@ def test_signature_differs_for_types_with_different_encodings() -> None:
         assert first != second, (one, other)
 
 
+@pytest.mark.slow
 def test_signature_of_many_mutually_recursive_types_takes_no_exponential_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

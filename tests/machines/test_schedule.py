@@ -88,6 +88,7 @@ def rejection_changes_no_timer() -> None:
     assert harness.query(Bell.heard()) == [("a", 1000)]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("scenario", "bug"),
     [

@@ -6,6 +6,7 @@ import copy
 from collections.abc import Iterator
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ OPERATIONS = st.sampled_from([*["put"] * 8, *["remove"] * 4, "view", "view", "ap
 small_segments = patch.object(segmented_dict, "_SEGMENT_KEYS", 4)
 
 
+@pytest.mark.slow
 @small_segments
 @settings(deadline=None)
 @given(st.lists(st.tuples(OPERATIONS, st.integers(0, 15)), min_size=40, max_size=120))

@@ -32,7 +32,7 @@ def test_counter_and_noop_restore_exactly() -> None:
     assert_snapshot_equivalent(NoOp, [None], [None])
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "keys", "value", "values"),
     [
@@ -55,6 +55,7 @@ def test_map_restores_exactly(key: Any, keys: list[Any], value: Any, values: lis
     assert_snapshot_equivalent(lambda: Map(key, value), commands, [Map.Items()], snapshots=10)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("removed", [0, 3000])
 def test_map_keeps_insertion_order_across_chunks(removed: int) -> None:
     machine, restored = Map(int, int), Map(int, int)

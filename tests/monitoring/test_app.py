@@ -39,6 +39,7 @@ async def test_endpoint_is_off_by_default() -> None:
         assert "mosaik monitoring" not in [thread.name for thread in threading.enumerate()]
 
 
+@pytest.mark.slow
 async def test_environment_turns_the_endpoint_on() -> None:
     config = Config.load(environ={"MOSAIK_MONITORING__LISTEN": "127.0.0.1:0"})
     async with (
@@ -120,6 +121,7 @@ async def test_blocked_event_loop_fails_liveness_only_after_the_limit(
     assert "event loop has been blocked" in failed.text
 
 
+@pytest.mark.slow
 async def test_many_requests_share_one_report(monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[None] = []
     status = Monitor.status
@@ -153,6 +155,7 @@ async def test_report_of_one_group_asks_only_its_members(monkeypatch: pytest.Mon
         assert asked == {shown._running.mesh.statuses}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
 async def test_writing_method_is_refused(method: str) -> None:
     async with served_node() as (_, http):
@@ -206,6 +209,7 @@ class LeakyAndStopping(Leaky):
     stop_on_exception = True
 
 
+@pytest.mark.slow
 async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: Path) -> None:
     identity, key, issuer = SecretKey.generate(), GroupKey.generate(), Es256SigningKey.random()
     ticket = JwtTicketBuilder(issuer).expires_in(600).build(identity.peer).data
@@ -259,6 +263,7 @@ async def test_status_shows_an_open_database_store_without_its_password(tmp_path
     assert not [body for body in responses if f":{url.password}@" in body]
 
 
+@pytest.mark.slow
 async def test_dashboard_gets_one_of_a_thousand_groups_in_full_and_summaries_of_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

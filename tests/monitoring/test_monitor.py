@@ -76,6 +76,7 @@ async def test_closed_node_answers_at_once_with_a_problem() -> None:
     assert [each.code for each in status.problems] == ["node_closed"]
 
 
+@pytest.mark.slow
 def test_node_and_monitor_do_not_import_prometheus_client() -> None:
     program = (
         "import sys, mosaik.groups.manager, mosaik.network, mosaik.monitoring.monitor\n"

@@ -147,6 +147,7 @@ async def test_group_commits_while_every_connection_is_stuck_in_a_request() -> N
             assert (await http.get("/readyz")).status_code == 200
 
 
+@pytest.mark.slow
 async def test_server_thread_uses_a_small_share_of_a_core_under_constant_requests() -> None:
     async with served_node() as (network, _):
         with connection(network, REQUEST) as client:

@@ -58,6 +58,7 @@ def sealed_in_runs(payloads: list[bytes], cuts: set[int]) -> list[Run]:
     return runs
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(PAYLOADS, st.sets(st.integers(0, 24)), st.slices(24))
 def test_any_division_into_runs_gives_the_entries_of_seal(

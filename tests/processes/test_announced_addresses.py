@@ -97,7 +97,7 @@ async def announces(network: Network, to: Network, *addresses: str) -> None:
         pytest.fail(f"announced {seen[0]}, not {addresses}")
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("listen", [EVERYWHERE, "[::]:4433"])
 @pytest.mark.parametrize("dead_end", [False, True], ids=["no default route", "default elsewhere"])
 async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(
@@ -122,6 +122,7 @@ async def test_wildcard_nodes_announce_the_addresses_that_reach_each_other(
         await until(lambda: third.peer in second.discovery().neighbours())
 
 
+@pytest.mark.slow
 async def test_first_node_announces_each_network_with_peers(
     hosts: NetworkNamespaces,
 ) -> None:
@@ -146,6 +147,7 @@ async def test_first_node_announces_each_network_with_peers(
             await announces(first, third, hosts[0].address, "10.231.78.1:4433")
 
 
+@pytest.mark.slow
 async def test_ipv6_nodes_without_default_route_announce_their_addresses(
     hosts: NetworkNamespaces,
 ) -> None:
@@ -174,6 +176,7 @@ async def test_node_without_peers_announces_its_interfaces_or_else_loopback(
         assert none.discovery().me().addresses == ("127.0.0.1:4433",)
 
 
+@pytest.mark.slow
 async def test_address_without_a_route_is_logged_as_unreachable(
     hosts: NetworkNamespaces, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -16,6 +16,8 @@ import pytest
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed, read_log
 
+pytestmark = pytest.mark.slow
+
 FAST = {
     "bootstrap_delay": 0.3,
     "heartbeat_interval": 0.1,
@@ -30,7 +32,6 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.slow
 async def test_commands_are_visible_on_every_node(cluster: Cluster) -> None:
     await cluster.wait_online()
     for number, node in enumerate(cluster.nodes):
@@ -40,7 +41,6 @@ async def test_commands_are_visible_on_every_node(cluster: Cluster) -> None:
         assert await node.query(Map.Items()) == expected
 
 
-@pytest.mark.slow
 async def test_killed_leader_is_replaced_and_catches_up(cluster: Cluster) -> None:
     leader = await cluster.leader()
     index, _ = await leader.execute(Map.Insert("colour", "red"))
@@ -54,7 +54,6 @@ async def test_killed_leader_is_replaced_and_catches_up(cluster: Cluster) -> Non
     assert (await leader.status())["applied"] >= index
 
 
-@pytest.mark.slow
 async def test_paused_leader_is_replaced_and_follows_after_resuming(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.execute(Map.Insert("colour", "red"))
@@ -66,7 +65,6 @@ async def test_paused_leader_is_replaced_and_follows_after_resuming(cluster: Clu
     assert await leader.query(Map.Get("colour")) == "blue"
 
 
-@pytest.mark.slow
 async def test_logs_are_equal_after_killing_all_nodes(cluster: Cluster) -> None:
     leader = await cluster.leader()
     for number in range(20):
@@ -86,13 +84,11 @@ async def test_logs_are_equal_after_killing_all_nodes(cluster: Cluster) -> None:
     assert keys == [f"key-{number}" for number in range(20)]
 
 
-@pytest.mark.slow
 async def test_graceful_stop_exits_with_status_zero(cluster: Cluster) -> None:
     await cluster.wait_online()
     assert [await node.process.stop() for node in cluster.nodes] == [0, 0, 0]
 
 
-@pytest.mark.slow
 async def test_node_reports_port_in_use(tmp_path: Path) -> None:
     async with Cluster(tmp_path / "one", nodes=1, consensus=FAST) as first:
         second = Cluster(tmp_path / "two", nodes=1, consensus=FAST)
@@ -101,7 +97,6 @@ async def test_node_reports_port_in_use(tmp_path: Path) -> None:
             await second.start()
 
 
-@pytest.mark.slow
 async def test_node_reports_data_directory_in_use(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST):
         second = Cluster(tmp_path, nodes=1, consensus=FAST)
@@ -109,7 +104,6 @@ async def test_node_reports_data_directory_in_use(tmp_path: Path) -> None:
             await second.start()
 
 
-@pytest.mark.slow
 async def test_nodes_exit_when_parent_process_is_killed(tmp_path: Path) -> None:
     program = (
         "import asyncio, sys\n"
@@ -139,7 +133,6 @@ async def test_nodes_exit_when_parent_process_is_killed(tmp_path: Path) -> None:
                     assert await reader.read() == b""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["sqlite", "lmdb", "rocksdb"])
 async def test_node_reports_parameter_that_differs_from_its_log(
     tmp_path: Path, storage: str
@@ -163,7 +156,6 @@ async def test_node_reports_parameter_that_differs_from_its_log(
         assert await cluster.nodes[0].query(Map.Get("colour")) == "red"
 
 
-@pytest.mark.slow
 async def test_cluster_works_with_more_nodes_than_default_voter_limit(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=6, storage="memory", consensus=FAST) as cluster:
         leader = await cluster.leader()
@@ -181,7 +173,6 @@ def strict_map() -> StrictMap:
     return StrictMap(str, str)
 
 
-@pytest.mark.slow
 async def test_query_exception_fails_only_that_query(tmp_path: Path) -> None:
     machine = f"{__name__}:strict_map"
     async with Cluster(tmp_path, nodes=1, machine=machine, consensus=FAST) as cluster:

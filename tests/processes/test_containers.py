@@ -163,7 +163,7 @@ def test_container_exits_when_test_process_is_killed(engine: DockerClient, tmp_p
         engine.client.networks.get(container.attrs["HostConfig"]["NetworkMode"]).remove()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["fake"], indirect=True)
 @pytest.mark.parametrize(("security", "user"), [("[]", "1234:567"), ("[name=rootless]", "0:0")])
 def test_container_runs_as_current_user_with_one_writable_mount(
@@ -180,6 +180,7 @@ def test_container_runs_as_current_user_with_one_writable_mount(
     assert [each for each in mounts if each.endswith(":rw")] == [f"{tmp_path}:{tmp_path}:rw"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake_docker")
 def test_missing_prerequisites_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

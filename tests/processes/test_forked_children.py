@@ -29,7 +29,7 @@ from tests.storage.support import PEER
 slow = pytest.mark.slow
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loop", "how", "backend"),
     [

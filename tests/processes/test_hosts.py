@@ -44,6 +44,7 @@ def hosts() -> Generator[NetworkNamespaces]:
         yield hosts
 
 
+@pytest.mark.slow
 def test_namespaces_of_dead_process_are_deleted(hosts: NetworkNamespaces) -> None:
     with subprocess.Popen(["true"]) as dead:
         pass
@@ -82,6 +83,7 @@ async def test_partitioned_leader_acknowledges_nothing(
     assert_nothing_lost(recorder.acknowledged, await cluster.read_logs(Map(str, str).command_type))
 
 
+@pytest.mark.slow
 def test_namespaces_are_removed_on_exit(hosts: NetworkNamespaces) -> None:
     def namespaces() -> str:
         return subprocess.run(["ip", "netns"], capture_output=True, text=True, check=True).stdout

@@ -107,6 +107,7 @@ def test_missing_driver_error_gives_install_command(install: Install, tmp_path: 
     assert "pip install toy[driver]" in found.problem
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("source", "message"),
     [

@@ -199,6 +199,7 @@ async def test_ends_with_different_types_are_both_told(
     assert await consumer.recv() == 1
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("by_producer", [True, False])
 @pytest.mark.parametrize("how", ["withdrawn", "expired", "issuer", "predicate"])
 async def test_revocation_closes_an_open_channel_until_access_is_back(

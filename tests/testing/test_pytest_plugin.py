@@ -28,6 +28,7 @@ def run(directory: Path, text: str, *arguments: str) -> subprocess.CompletedProc
     )
 
 
+@pytest.mark.slow
 def test_plugin_imports_nothing_when_fixture_is_unused(tmp_path: Path) -> None:
     result = run(
         tmp_path,
@@ -42,6 +43,7 @@ def test_plugin_imports_nothing_when_fixture_is_unused(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stdout
 
 
+@pytest.mark.slow
 def test_marker_is_registered_and_configures_cluster(tmp_path: Path) -> None:
     result = run(
         tmp_path,

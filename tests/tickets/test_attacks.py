@@ -20,6 +20,7 @@ from tests.tickets.attacks import ASYMMETRIC, ATTACKS, GOOD, LONG, SECONDS, text
 from tests.tickets.forge import ED, ES, HS, NOW, PEER, accepted, claims, entry, forged
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", ATTACKS)
 def test_validator_rejects_attack(name: str) -> None:
     attack = ATTACKS[name]
@@ -140,6 +141,7 @@ GARBAGE: dict[str, bytes] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", GARBAGE)
 def test_malformed_token_raises_only_invalid_ticket(name: str) -> None:
     for validator in (Jwt.with_key(HS), ASYMMETRIC, Jwt.with_key(HS).allow_non_expiring()):
@@ -147,6 +149,7 @@ def test_malformed_token_raises_only_invalid_ticket(name: str) -> None:
             validator.validate(GARBAGE[name], entry(), NOW)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("key", [HS, ES, ED], ids=["HS256", "ES256", "EdDSA"])
 def test_changing_any_character_invalidates_token(key: Any) -> None:
     validator = Jwt.with_key(key.verifying_key()).allow_non_expiring()
@@ -161,6 +164,7 @@ def test_changing_any_character_invalidates_token(key: Any) -> None:
                     validator.validate(changed, entry(), NOW)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.binary(max_size=300) | st.text(".AZaz09-_=", max_size=300).map(str.encode))
 def test_random_bytes_are_rejected(data: bytes) -> None:
@@ -177,6 +181,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     st.dictionaries(st.sampled_from(["exp", "nbf", "iat", "iss", "sub", "aud", "jti", "x"]), JSON)

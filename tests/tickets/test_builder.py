@@ -203,6 +203,7 @@ def test_build_requires_peer_id(wrong: Any) -> None:
 CHARACTERS = st.text(st.characters(codec="utf-8"), max_size=20)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     st.dictionaries(

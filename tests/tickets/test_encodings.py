@@ -28,6 +28,7 @@ PLAIN = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.dictionaries(st.text(st.characters(codec="utf-8")), PLAIN, max_size=4))
 def test_canonical_json_round_trips(value: dict[str, Any]) -> None:
@@ -37,6 +38,7 @@ def test_canonical_json_round_trips(value: dict[str, Any]) -> None:
     assert parse_strict_object(json.dumps(value, indent=1, ensure_ascii=False).encode()) == value
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("raw", "reason"),
     [

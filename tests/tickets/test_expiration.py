@@ -16,6 +16,7 @@ from mosaik.tickets import Expiration
 NOW = 1_800_000_000.0
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.lists(st.floats(0, 2**53) | st.just(math.inf)))
 def test_expirations_sort_by_time_with_never_last(moments: list[float]) -> None:

@@ -207,6 +207,7 @@ def test_max_lifetime_delays_token_with_distant_exp() -> None:
     assert validate(limited.allow_non_expiring(), exp=None).is_never
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.floats(0, 10**6), st.floats(0, 100))
 def test_token_becomes_valid_at_retry_time(lifetime: float, leeway: float) -> None:

@@ -25,6 +25,7 @@ def loaded_after(program: str) -> set[str]:
     return {module.partition(".")[0] for module in done.stdout.split()}
 
 
+@pytest.mark.slow
 def test_pyjwt_is_imported_on_first_token() -> None:
     begin = "from mosaik.tickets import *; key = Hs256.random(); Jwt.with_key(key)"
     assert "jwt" not in loaded_after("import mosaik.tickets, mosaik.groups")

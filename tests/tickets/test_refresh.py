@@ -95,6 +95,7 @@ async def test_tokens_valid_only_later_do_not_displace_the_current_one(node: Net
     assert current in node.discovery().me().tickets
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("seconds", "padding"), [(600, 0), (-600, 0), (600, 15_000)])
 async def test_refreshing_opaque_tickets_keeps_the_ticket_of_another_group(
     node: Network, seconds: int, padding: int

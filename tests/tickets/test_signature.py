@@ -84,6 +84,7 @@ def build(config: dict[str, Any], seed: int = 0) -> Jwt:
     return validator
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(CONFIG, CONFIG)
 def test_different_configurations_have_different_signatures(
@@ -92,12 +93,14 @@ def test_different_configurations_have_different_signatures(
     assert (build(one).signature == build(two).signature) == (one == two)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(CONFIG, st.integers(), st.integers())
 def test_signature_is_independent_of_call_order(config: dict[str, Any], one: int, two: int) -> None:
     assert build(config, one).signature == build(config, two).signature
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(CONFIG, CONFIG, st.data())
 def test_changing_one_setting_changes_signature(

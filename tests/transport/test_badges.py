@@ -116,7 +116,7 @@ def send_hellos(sockets: list[socket.socket], stack: ExitStack) -> None:
             stack.enter_context(wrap(sock, server_hostname=name)).do_handshake()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("is_hello_late", [False, True])
 async def test_burst_of_handshakes_with_badges_is_spread_over_loop_iterations(
     node: Node, is_hello_late: bool, monkeypatch: pytest.MonkeyPatch

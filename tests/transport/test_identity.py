@@ -130,6 +130,7 @@ def test_directory_lock_excludes_second_node_in_same_process(tmp_path: Path) -> 
     Identity.in_directory(tmp_path).close()
 
 
+@pytest.mark.slow
 def test_directory_lock_is_held_until_process_dies(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)],

@@ -79,6 +79,7 @@ async def test_binding_is_unique_per_link(nodes: Nodes) -> None:
     assert len({link.binding for link in links}) == 4
 
 
+@pytest.mark.slow_variants
 async def test_frames_arrive_whole_and_in_order(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     sizes = [0, 1, 4, 5, 16 * 1024, 0, 255 * 1024, 3 * 1024 * 1024, 7, MAX_FRAME, 1] + [9] * 500
@@ -89,6 +90,7 @@ async def test_frames_arrive_whole_and_in_order(nodes: Nodes) -> None:
     assert await received == frames
 
 
+@pytest.mark.slow_variants
 async def test_frames_flow_in_both_directions_concurrently(nodes: Nodes) -> None:
     ours, theirs = await nodes.pair()
     remote_result, local_result = collect(theirs, 2000), collect(ours, 2000)
@@ -193,6 +195,7 @@ async def test_close_in_frame_handler_stops_delivery(nodes: Nodes) -> None:
     assert seen == [b"x"], "nothing is delivered after this side closed"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("error", [ProtocolViolation("nonsense"), CodecError("nonsense")])
 async def test_handler_protocol_error_closes_link(
     nodes: Nodes, error: Exception, caplog: pytest.LogCaptureFixture

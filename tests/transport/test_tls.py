@@ -33,6 +33,7 @@ from tests.transport.echo import NETWORK, SECRET, Node, client_context, hello
 from tests.waiting import leave_time, turns, until
 
 
+@pytest.mark.slow
 async def test_links_are_bounded_per_peer(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls, "MAX_LINKS_PER_PEER", 2)
     client = TlsTransport(SecretKey.generate(), NETWORK)
@@ -101,6 +102,7 @@ def reply_of_another_protocol() -> bytes:
     return Hello.fresh(NETWORK, "other").frame()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("answer", "with_tls"),
     [
@@ -141,6 +143,7 @@ async def test_dial_to_own_address_fails(node: Node) -> None:
 UNRESOLVABLE = ["a..b:1", f"{'a' * 64}:1", "x\0y:1", f"{'a.' * 127}a:1", f"h:{'1' * 5000}"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "address", ["", "nonsense", "host:", ":1", "h:65536", "::1:80", "h:-1", *UNRESOLVABLE]
 )
@@ -216,6 +219,7 @@ async def test_peer_that_does_not_read_is_disconnected(
     await node.assert_serving()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("lingers", [True, False], ids=["", "with the planted bug"])
 async def test_closed_link_stops_lingering_if_peer_does_not_read(
     node: Node, monkeypatch: pytest.MonkeyPatch, lingers: bool
@@ -236,6 +240,7 @@ async def test_closed_link_stops_lingering_if_peer_does_not_read(
     await lost
 
 
+@pytest.mark.slow
 async def test_unread_frames_apply_backpressure(node: Node) -> None:
     links: list[Link] = []
     server = TlsTransport(SecretKey.generate(), NETWORK)
@@ -256,7 +261,7 @@ async def test_unread_frames_apply_backpressure(node: Node) -> None:
 # Empty frames, keys and channel bindings.
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 async def test_empty_frames_apply_backpressure() -> None:
     arrived: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
     server = TlsTransport(SECRET, NETWORK)
@@ -366,6 +371,7 @@ async def test_other_network_is_accepted_without_network_check() -> None:
 # Frame limits set by the protocol.
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize("listens", [False, True])
 async def test_limit_frames_rejects_larger_frame(late: bool, listens: bool) -> None:
@@ -407,6 +413,7 @@ def refuse_frame(frame: bytes) -> None:
 # Frame limits before a handler is set, and dialling.
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("listens", [False, True])
 async def test_accepted_link_limits_frames_until_handler_is_set(listens: bool) -> None:
     """Before its handshake is done, a peer must not be able to use 20 MiB of memory per link."""
@@ -468,6 +475,7 @@ def test_source_must_be_ip_address_without_port(source: str) -> None:
         TlsTransport(SecretKey.generate(), Digest("n"), source=source)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.skipif(
     sys.platform != "linux", reason="other systems assign only 127.0.0.1 to the loopback interface"
 )

@@ -28,6 +28,7 @@ from tests.waiting import until
 # Clients without TLS.
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("garbage", [b"GET / HTTP/1.1\r\n\r\n", bytes(5), b"\xff" * 70_000])
 async def test_non_tls_client_is_rejected(
     node: Node, garbage: bytes, caplog: pytest.LogCaptureFixture

@@ -127,6 +127,7 @@ async def test_execute_with_the_same_idempotency_key_applies_once(run: Run) -> N
     assert len(json.loads(await run("query", "history"))) == 1
 
 
+@pytest.mark.slow
 async def test_invalid_or_rejected_call_says_why_and_changes_nothing(run: Run) -> None:
     for name, arguments, status, message in [
         ("history", "{}", 2, "use `mosaik query history`"),

@@ -128,6 +128,7 @@ async def test_administration_commands_print_tables_and_json(shell: Shell) -> No
     assert shell.group.settings.query_timeout == 2.5
 
 
+@pytest.mark.slow
 async def test_each_failure_has_its_exit_status_and_one_line(shell: Shell) -> None:
     GroupKey.generate().write_file("other.key")
     Path("empty.toml").touch()
@@ -202,6 +203,7 @@ async def test_locks_lists_each_holder_before_its_waiters_across_pages(shell: Sh
     assert (listed["token"], listed["owner"].split()[-1]) == (lease.token, str(os.getpid()))
 
 
+@pytest.mark.slow
 async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(shell: Shell) -> None:
     issuer, key = Es256SigningKey.random(), GroupKey.generate()
     issuer.write_file("issuer.key")

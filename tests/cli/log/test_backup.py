@@ -49,6 +49,7 @@ def make_backup(directory: Path, capsys: Capsys) -> tuple[str, Path]:
 # -- backup and restore -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_restored_log_has_same_entries_and_new_replica_id(
     backend: str, tmp_path: Path, capsys: Capsys
@@ -128,6 +129,7 @@ def test_new_cluster_requires_confirmation(
         assert log.hard_state.cluster_id != CLUSTER_ID
 
 
+@pytest.mark.slow
 def test_new_cluster_applies_only_to_selected_group(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -272,6 +274,7 @@ def test_corrupt_log_leaves_no_partial_backup(tmp_path: Path, capsys: Capsys) ->
     assert not list(place.iterdir())
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kept", [0, 4, 1000, -1])
 def test_truncated_backup_creates_no_store(kept: int, tmp_path: Path, capsys: Capsys) -> None:
     _, file = make_backup(tmp_path, capsys)
@@ -282,6 +285,7 @@ def test_truncated_backup_creates_no_store(kept: int, tmp_path: Path, capsys: Ca
     assert not (tmp_path / "lmdb").exists()
 
 
+@pytest.mark.slow
 def test_restore_to_full_disk_leaves_log_quarantined(tmp_path: Path, capsys: Capsys) -> None:
     url, file = make_store("sqlite", tmp_path, 6000), tmp_path / "the.backup"
     run_json(capsys, "log", "backup", url, str(file))

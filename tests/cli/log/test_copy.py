@@ -187,6 +187,7 @@ def test_full_disk_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> No
     assert is_quarantined(target, capsys)
 
 
+@pytest.mark.slow
 def test_interrupted_copy_can_be_removed_and_retried(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:

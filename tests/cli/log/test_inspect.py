@@ -19,6 +19,7 @@ from tests.storage.support import PEER, identity
 Capsys = pytest.CaptureFixture[str]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, capsys: Capsys) -> None:
     url = make_store(backend, tmp_path)
@@ -115,6 +116,7 @@ def test_corrupt_metadata_does_not_hide_other_logs(tmp_path: Path, capsys: Capsy
     assert logs[IDENTITY.group.hex()]["entries"] == 1000
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("command", ["inspect", "verify", "dump"])
 @pytest.mark.parametrize(
     ("url", "message"),
@@ -134,6 +136,7 @@ def test_invalid_store_url_is_reported_in_one_line(
     assert message in line
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("command", ["inspect", "verify", "dump"])
 def test_locked_store_reports_holding_process(command: str, tmp_path: Path, capsys: Capsys) -> None:
     import os

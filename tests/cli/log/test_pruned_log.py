@@ -71,6 +71,7 @@ def test_inspect_and_dump_show_snapshot_and_pruned_range(node: Node, capsys: Cap
     assert "pruned" not in run_json(capsys, "log", "dump", node.url, "--from", "41", "--to", "41")
 
 
+@pytest.mark.slow_variants
 @spoiled
 def test_verify_and_read_log_report_unusable_snapshot(node: Node, how: str, capsys: Capsys) -> None:
     assert run_json(capsys, "log", "verify", node.url)["logs"][0]["snapshot"] == 60
@@ -108,7 +109,7 @@ def test_snapshots_elsewhere_are_found_by_option_or_configuration(
 # -- backup and restore -----------------------------------------------------------------------------
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("pruned", [40, LAST])
 @pytest.mark.parametrize("options", [(), ("--new-cluster", "--yes")], ids=["replica", "cluster"])
 def test_restore_gives_another_node_the_snapshot(
@@ -134,6 +135,7 @@ def test_restore_gives_another_node_the_snapshot(
         assert all(entry.time_ms == TIME_MS for entry in log.get_range(1, LAST + 1))
 
 
+@pytest.mark.slow_variants
 @spoiled
 def test_backup_uses_older_snapshot_and_fails_without_one(
     node: Node, how: str, capsys: Capsys
@@ -228,7 +230,7 @@ def test_restore_that_cannot_write_snapshot_stays_incomplete(
     assert "was interrupted" in capsys.readouterr().err
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("corrupt", "last"), [((50,), LAST), ((60,), LAST), ((41, 80), 79), ((60, 61), 60), ((61,), 60)]
 )
@@ -271,6 +273,7 @@ def test_backup_to_url_is_refused(node: Node, capsys: Capsys) -> None:
 # -- copy and reset ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_copy_takes_snapshot_to_another_snapshot_store(node: Node, tmp_path: Path) -> None:
     ref, target = node.check(), f"sqlite://{tmp_path}/copy.db"
     assert main(["log", "copy", node.url, target, "--to-snapshots", f"file://{tmp_path}/far"]) == 0
@@ -294,6 +297,7 @@ def test_reset_deletes_only_its_own_snapshots(node: Node, tmp_path: Path) -> Non
         assert log.snapshot is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["copy", "restore"])
 def test_reset_of_previous_store_keeps_snapshot_of_new_one(
     node: Node, command: str, capsys: Capsys
@@ -307,6 +311,7 @@ def test_reset_of_previous_store_keeps_snapshot_of_new_one(
     node.check(target)
 
 
+@pytest.mark.slow
 def test_reset_keeps_snapshots_if_manifest_names_another_store(node: Node, tmp_path: Path) -> None:
     other = Node(tmp_path / "other")
     assert (
@@ -326,6 +331,7 @@ def rebound(node: Node) -> LogIdentity:
     return msgspec.structs.replace(identity(peer=node.peer), group=b"n" * 32, components={"a": "2"})
 
 
+@pytest.mark.slow
 def test_rebind_moves_snapshot_and_survives_interruption(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,6 +30,7 @@ Capsys = pytest.CaptureFixture[str]
 # -- verify -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb"])
 def test_verify_accepts_intact_store(backend: str, tmp_path: Path, capsys: Capsys) -> None:
     url = make_store(backend, tmp_path)
@@ -84,6 +85,7 @@ def test_verify_accepts_store_without_logs(tmp_path: Path, capsys: Capsys) -> No
     assert "holds no logs" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_progress_bar_appears_only_on_terminal(tmp_path: Path) -> None:
     pytest.importorskip("rich")
     url = make_store("sqlite", tmp_path)

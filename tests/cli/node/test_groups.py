@@ -81,6 +81,7 @@ def test_invalid_named_group_is_refused(tmp_path: Path, text: str, message: str)
         Config.load(tmp_path / "node.toml", environ={})
 
 
+@pytest.mark.slow
 async def test_name_selects_the_group_for_nodes_clients_and_commands(
     path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -66,18 +66,22 @@ def returns_memory(program: str) -> bool:
     return subprocess.check_output(command, cwd=Path(__file__).parents[3]) == b"True\n"
 
 
+@pytest.mark.slow
 def test_free_pages_in_the_middle_of_the_heap_are_returned() -> None:
     assert returns_memory(_SMALL_BLOCKS)
 
 
+@pytest.mark.slow
 def test_large_block_is_returned_as_soon_as_it_is_freed() -> None:
     assert returns_memory(_TLS_BUFFERS)
 
 
+@pytest.mark.slow
 def test_free_pages_at_the_end_of_a_threads_heap_are_returned() -> None:
     assert returns_memory(_THREAD)
 
 
+@pytest.mark.slow
 def test_threshold_from_the_environment_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "1000000")
     assert not returns_memory(_TLS_BUFFERS)

@@ -17,6 +17,7 @@ from tests.cli.stores import corrupt_entries, run_json
 Capsys = pytest.CaptureFixture[str]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("pruned", "snapshots"), [(40, (40, 60)), (LAST, (LAST,))])
 def test_apply_rewrites_chosen_snapshot_and_deletes_the_others(
     tmp_path: Path, pruned: int, snapshots: tuple[int, ...]
@@ -35,6 +36,7 @@ def test_apply_rewrites_chosen_snapshot_and_deletes_the_others(
         assert [entry.time_ms for entry in log.get_range(LAST + 1, LAST + 1)] == [TIME_MS]
 
 
+@pytest.mark.slow
 def test_interrupted_apply_leaves_old_snapshot_and_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -52,6 +54,7 @@ def test_interrupted_apply_leaves_old_snapshot_and_can_be_repeated(
     assert [file.name for file in node.files()] == [node.check().name]
 
 
+@pytest.mark.slow
 def test_plan_refuses_to_choose_shorter_log_for_lack_of_snapshot(tmp_path: Path) -> None:
     longer, shorter = (
         Node(tmp_path / "a", tmp_path / "far").fill(),
@@ -77,6 +80,7 @@ def test_apply_falls_back_to_older_snapshot_and_refuses_without_one(tmp_path: Pa
     assert node.check().last_included.index == 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["missing", "corrupt"])
 def test_repair_replaces_unusable_snapshot_from_another_store(
     tmp_path: Path, how: str, capsys: Capsys
@@ -93,6 +97,7 @@ def test_repair_replaces_unusable_snapshot_from_another_store(
     assert main(["log", "verify", node.url]) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("corrupt", "pruned"), [(50, 60), (65, 70)], ids=["own", "another's"])
 def test_repair_covers_entry_that_others_pruned_with_snapshot(
     tmp_path: Path, corrupt: int, pruned: int

@@ -111,6 +111,7 @@ def survives_with_unknown_voters() -> bool:
     return core.view.commit_index > 0 and not core.view.lost
 
 
+@pytest.mark.slow
 def test_lagging_replica_consults_peers_outside_its_configuration() -> None:
     assert survives_with_unknown_voters()
 

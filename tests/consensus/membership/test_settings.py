@@ -13,6 +13,7 @@ FAULTS = {**COMPACTION.faults, "join": 2, "remove member": 1, "change settings":
 RETUNING = replace(COMPACTION, faults=FAULTS, fault_every=0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 15), marks=pytest.mark.slow)])
 def test_members_agree_on_timeouts_after_changes_under_faults(seeds: range) -> None:
     changed = 0

@@ -66,6 +66,7 @@ def test_log_time_is_the_wall_clock_when_clocks_are_right() -> None:
     assert (group.error(3), group.reported) == (0, [])
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("jump", "word"), [(YEAR, "ahead of"), (-YEAR, "behind"), (-2 * TODAY, "behind")]
 )

@@ -41,6 +41,7 @@ def brute_force_outcome(voters: list[Replica], votes: dict[Replica, bool]) -> Vo
     return VoteResult.LOST if wins == {False} else VoteResult.PENDING
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(20))
 def test_quorum_functions_agree_with_brute_force(seed: int) -> None:
     rng = random.Random(seed)

@@ -141,6 +141,7 @@ async def test_peers_with_valid_tickets_bond_and_elect_leader(
         assert await one.when().leader_elected() == await other.when().leader_elected()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("presented", ["none", "another's", "expired", "of another class"])
 async def test_peer_without_valid_ticket_is_refused(
     presented: str,
@@ -217,6 +218,7 @@ async def test_bond_ends_promptly_when_ticket_expires(
     assert asyncio.get_running_loop().time() - started < 2.0
 
 
+@pytest.mark.slow
 async def test_bond_survives_when_ticket_is_renewed(
     world: World, validator: DatedValidator, clock: Clock
 ) -> None:
@@ -337,6 +339,7 @@ class SlowValidator(DatedValidator):
             await turns()
 
 
+@pytest.mark.slow
 async def test_ticket_checks_of_unverified_peers_are_serial_and_rate_limited(
     world: World, clock: Clock
 ) -> None:
@@ -356,6 +359,7 @@ async def test_ticket_checks_of_unverified_peers_are_serial_and_rate_limited(
         counting.cancel()
 
 
+@pytest.mark.slow
 async def test_ticket_checks_of_incoming_peers_are_serial_and_rate_limited(
     world: World, clock: Clock
 ) -> None:
@@ -383,6 +387,7 @@ async def test_ticket_checks_of_incoming_peers_are_serial_and_rate_limited(
         counting.cancel()
 
 
+@pytest.mark.slow
 async def test_members_are_rechecked_one_per_turn_after_key_rotation(
     world: World, clock: Clock
 ) -> None:

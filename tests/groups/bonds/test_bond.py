@@ -385,6 +385,7 @@ async def test_termination_is_graceful_when_peer_closes_group(world: World) -> N
         await groups[0].bonds().changed()
 
 
+@pytest.mark.slow
 async def test_redial_backs_off_when_bonds_end_early(world: World) -> None:
     """This happens, for example, with a peer of an incompatible version."""
     nodes = [await world.node(), await world.node()]
@@ -405,6 +406,7 @@ def has_another(bonds: Bonds, old: Bond) -> bool:
     return bonds.get(old.remote) not in (None, old)
 
 
+@pytest.mark.slow
 async def test_redial_does_not_back_off_after_stable_bond(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

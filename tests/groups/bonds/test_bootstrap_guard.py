@@ -111,6 +111,7 @@ async def test_node_with_other_local_settings_joins_and_logs_each_difference_onc
     assert caplog.text.count("on_state_loss is 'block' on this node and 'reset'") == 1
 
 
+@pytest.mark.slow
 async def test_nodes_without_log_wait_for_largest_bootstrap_expect(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -125,6 +126,7 @@ async def test_nodes_without_log_wait_for_largest_bootstrap_expect(
 # -- other parameters or validators -----------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("expect", [None, 1])
 async def test_other_parameters_fail_join_and_running_node_logs_once(
     nodes: Nodes, expect: int | None, caplog: pytest.LogCaptureFixture
@@ -155,6 +157,7 @@ async def test_explicit_bootstrap_expect_still_waits_for_first_dial(nodes: Nodes
     await refusal(late)
 
 
+@pytest.mark.slow
 async def test_mismatch_does_not_fail_node_whose_own_group_is_slow_to_answer(nodes: Nodes) -> None:
     await nodes.running()
     home, secret = nodes.first, SecretKey.generate()
@@ -262,6 +265,7 @@ async def test_slow_comparison_with_bootstrap_node_is_awaited(
 # -- peers that list the group ----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_new_node_waits_for_peer_that_is_opening_its_store(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -279,6 +283,7 @@ async def test_new_node_waits_for_peer_that_is_opening_its_store(
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
+@pytest.mark.slow
 async def test_new_node_waits_for_unreachable_member_in_catalog(nodes: Nodes) -> None:
     await nodes.running()
     relay = await nodes.start(nodes.first)
@@ -293,6 +298,7 @@ async def test_new_node_waits_for_unreachable_member_in_catalog(nodes: Nodes) ->
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_claim_timeout")
 async def test_node_refused_by_bootstrap_node_waits_for_its_ticket(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
@@ -307,6 +313,7 @@ async def test_node_refused_by_bootstrap_node_waits_for_its_ticket(
     assert await late.query(Counter.Value(), Consistency.STRONG) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_claim_timeout")
 async def test_node_without_ticket_waits_for_members_behind_a_relay(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
@@ -339,6 +346,7 @@ async def test_node_that_stops_waiting_for_unreachable_member_warns(
 # -- bootstrap addresses ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_node_waits_for_unanswered_bootstrap_address_and_then_joins(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -397,6 +405,7 @@ def test_copied_config_keeps_bootstrap_expect_unset() -> None:
     assert fast().with_leadership(Observer()).deprioritize_leadership().bootstrap_expect is None
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0"])
 async def test_own_address_alone_does_not_count_as_other_node(nodes: Nodes, host: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:

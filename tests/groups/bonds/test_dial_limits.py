@@ -73,6 +73,7 @@ async def test_failed_dial_is_not_repeated_by_every_waiting_group(
 PATIENT = fast(bootstrap_expect=3, election_timeout=50.0, max_missed_heartbeats=1000)
 
 
+@pytest.mark.slow
 async def test_dials_wait_while_earlier_groups_have_not_come_online(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,6 +87,7 @@ async def test_dials_wait_while_earlier_groups_have_not_come_online(
     await asyncio.gather(*(group.close() for group in groups))
 
 
+@pytest.mark.slow
 async def test_groups_without_their_third_node_give_up_their_turns(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -131,6 +131,7 @@ async def test_stalled_handshakes_of_one_peer_do_not_block_others(world: World) 
                 await second.bonds().changed()
 
 
+@pytest.mark.slow
 async def test_oldest_half_open_link_is_closed_at_total_limit(world: World) -> None:
     node = await world.node()
     async with join(node) as group:

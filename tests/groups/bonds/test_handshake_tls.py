@@ -76,6 +76,7 @@ async def test_planted_bug_without_role_in_proof_accepts_reflection(
         await until(lambda: group.bonds().contains_peer(impostor.peer))
 
 
+@pytest.mark.slow
 async def test_silent_acceptor_times_out_without_blocking_group(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -14,6 +14,7 @@ from tests.groups.fakes import World
 from tests.waiting import leave_time, turns, until
 
 
+@pytest.mark.slow
 async def test_simultaneous_dials_leave_one_bond(world: World) -> None:
     for _ in range(10):
         nodes = [await world.node() for _ in range(3)]

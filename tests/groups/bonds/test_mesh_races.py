@@ -48,6 +48,7 @@ def agree(node: FakeNode, link: Link) -> None:
     link.send(handshake_reply(node, link, KEY, node))
 
 
+@pytest.mark.slow
 async def test_peer_is_redialled_when_bond_ends_in_turn_of_its_handshake(
     world: World,
 ) -> None:

@@ -76,6 +76,7 @@ async def close(*groups: AnyGroup) -> None:
     await asyncio.gather(*(group.close() for group in groups))
 
 
+@pytest.mark.slow
 async def test_concurrent_dials_to_unverified_peers_are_limited(world: World) -> None:
     node = await world.node()
     dials = DialRecorder(node)
@@ -89,6 +90,7 @@ async def test_concurrent_dials_to_unverified_peers_are_limited(world: World) ->
     assert dials.now == 0
 
 
+@pytest.mark.slow
 async def test_known_peer_is_redialled_despite_many_unverified_peers(world: World) -> None:
     """A peer that has had a bond does not wait for the search."""
     nodes = [await world.node(), await world.node()]
@@ -121,6 +123,7 @@ async def test_new_node_reaches_all_members_through_one_neighbour(
     await close(*groups)
 
 
+@pytest.mark.slow
 async def test_search_pauses_after_immediate_dial_failures(world: World) -> None:
     node = await world.node()
     dials = DialRecorder(node)

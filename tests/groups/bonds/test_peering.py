@@ -34,6 +34,7 @@ async def close(groups: list[CounterGroup]) -> None:
     await asyncio.gather(*(group.close() for group in groups))
 
 
+@pytest.mark.slow
 async def test_groups_share_connection_which_ends_with_last_bond(world: World) -> None:
     (one, _), groups = await bonded_pairs(world, 10)
     assert len(one.transport.links) <= 2  # The first dials may cross.

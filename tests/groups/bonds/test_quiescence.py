@@ -104,7 +104,7 @@ async def test_quiescent_group_takes_no_steps_until_a_request(
     assert await members[2].group.query(Counter.Value()) == 1
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", FAILURES)
 async def test_failure_of_quiescent_leader_causes_election(
     world: World, members: list[Member], failure: str
@@ -116,6 +116,7 @@ async def test_failure_of_quiescent_leader_causes_election(
         await quiescent(followers)  # A dead member does not keep the others awake.
 
 
+@pytest.mark.slow
 async def test_quiescent_leader_steps_down_when_stores_of_followers_fail(
     members: list[Member],
 ) -> None:
@@ -148,6 +149,7 @@ async def test_planted_bug_without_wake_up_leaves_group_without_leader(
     assert not has_leader(followers)
 
 
+@pytest.mark.slow
 async def test_only_group_of_node_keeps_its_heartbeats(members: list[Member]) -> None:
     await asyncio.gather(*(each.other.close() for each in members))
     await members[0].group.execute(Counter.Increment(1))
@@ -155,6 +157,7 @@ async def test_only_group_of_node_keeps_its_heartbeats(members: list[Member]) ->
     assert not any(is_quiescent(each.group) for each in members)
 
 
+@pytest.mark.slow
 async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
     members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +169,7 @@ async def test_request_wakes_group_that_waits_for_its_turn_to_fail_over(
     await followers[0].group.execute(Counter.Increment(1))
 
 
+@pytest.mark.slow
 async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
     world: World, members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,7 +180,7 @@ async def test_request_of_waiting_group_is_not_forwarded_to_silent_leader(
     await followers[0].group.execute(Counter.Increment(1))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
 async def test_group_that_loses_its_quorum_does_not_wait_for_its_turn(
     members: list[Member], monkeypatch: pytest.MonkeyPatch, survivor: str

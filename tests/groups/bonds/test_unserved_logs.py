@@ -136,6 +136,7 @@ async def test_changed_key_or_machine_is_refused_at_every_start_until_the_printe
     assert await add_once(directory, *changed) == 1
 
 
+@pytest.mark.slow
 async def test_printed_rebind_moves_only_the_named_log_to_the_refused_machine(
     tmp_path: Path,
 ) -> None:
@@ -150,6 +151,7 @@ async def test_printed_rebind_moves_only_the_named_log_to_the_refused_machine(
     assert [await add_once(tmp_path, KEY, each) for each in (Third, Second)] == [2, 2]
 
 
+@pytest.mark.slow
 async def test_rebind_without_a_group_ignores_the_log_of_a_refused_join(tmp_path: Path) -> None:
     await add_once(tmp_path)
     async with started(tmp_path) as node:
@@ -158,6 +160,7 @@ async def test_rebind_without_a_group_ignores_the_log_of_a_refused_join(tmp_path
     assert await add_once(tmp_path, KEY, Second) == 2
 
 
+@pytest.mark.slow
 async def test_log_whose_commands_are_all_pruned_still_prevents_the_bootstrap(
     tmp_path: Path,
 ) -> None:
@@ -174,6 +177,7 @@ async def test_log_whose_commands_are_all_pruned_still_prevents_the_bootstrap(
         await refusal(join(node, NEW_KEY))
 
 
+@pytest.mark.slow
 async def test_every_node_of_a_cluster_fails_after_a_change_of_the_key(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -191,6 +195,7 @@ async def test_every_node_of_a_cluster_fails_after_a_change_of_the_key(
 # -- what is allowed --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_groups_that_share_a_key_or_a_machine_start_one_after_another_in_any_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -214,6 +219,7 @@ async def test_groups_that_share_a_key_or_a_machine_start_one_after_another_in_a
     assert len(scans) == 2, "the groups of a store share one list"
 
 
+@pytest.mark.slow
 async def test_new_group_bootstraps_once_the_old_one_is_joined_during_the_wait(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,6 +232,7 @@ async def test_new_group_bootstraps_once_the_old_one_is_joined_during_the_wait(
             assert await add(new) == 1
 
 
+@pytest.mark.slow
 async def test_closed_group_prevents_a_bootstrap_only_with_commands_and_until_it_is_left(
     tmp_path: Path,
 ) -> None:
@@ -243,7 +250,7 @@ async def test_closed_group_prevents_a_bootstrap_only_with_commands_and_until_it
             assert await add(new) == 1
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{"bootstrap_expect": 2}, {"leadership": Observer()}])
 async def test_node_that_would_not_bootstrap_waits_for_its_cluster_and_joins_it(
     nodes: Nodes, settings: dict[str, Any], tmp_path: Path
@@ -266,6 +273,7 @@ async def test_node_that_would_not_bootstrap_waits_for_its_cluster_and_joins_it(
 # -- the status -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_unrelated_log_is_a_problem_in_the_status_until_its_group_is_joined(
     tmp_path: Path,
 ) -> None:
@@ -282,6 +290,7 @@ async def test_unrelated_log_is_a_problem_in_the_status_until_its_group_is_joine
     assert old.id.short in report.problems[0].message
 
 
+@pytest.mark.slow
 async def test_configured_setting_allows_the_bootstrap_and_lists_the_log_without_a_problem(
     tmp_path: Path,
 ) -> None:

@@ -123,6 +123,7 @@ async def test_backup_stays_whole_while_group_snapshots(tmp_path: Path, earlier:
         assert len(harness.files(tmp_path / "node")) == 1
 
 
+@pytest.mark.slow
 async def test_backup_starts_at_snapshot_that_is_being_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -143,6 +144,7 @@ async def test_backup_starts_at_snapshot_that_is_being_recorded(
         assert check_backup(tmp_path / "backup").logs[0].last_id.index == last
 
 
+@pytest.mark.slow
 async def test_backup_fails_when_it_holds_back_too_much_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -157,6 +159,7 @@ async def test_backup_fails_when_it_holds_back_too_much_log(
             _ = [piece async for piece in stream]
 
 
+@pytest.mark.slow
 async def test_backup_fails_on_corrupt_snapshot_and_succeeds_after_replacement(
     tmp_path: Path,
 ) -> None:

@@ -41,6 +41,7 @@ async def test_bootstrap_is_refused_until_the_snapshots_are_moved(
     assert await deploy(tmp_path, "sqlite", identity) == 1
 
 
+@pytest.mark.slow
 async def test_volatile_group_bootstraps_beside_snapshots(tmp_path: Path) -> None:
     await deploy(tmp_path, "sqlite")
     assert await deploy(tmp_path, "memory") == 1

@@ -105,6 +105,7 @@ async def test_state_survives_deleted_data_directory(
         assert await stored_value(tmp_path / "data", backend) == 15
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 async def test_moved_directory_ends_group_and_stays_complete(tmp_path: Path, backend: str) -> None:
     require(backend)
@@ -147,6 +148,7 @@ def test_rescue_leaves_store_alone_that_another_has_locked(tmp_path: Path) -> No
         assert (tmp_path / name).read_bytes() == b"something else"
 
 
+@pytest.mark.slow
 async def test_requested_snapshot_replaces_corrupt_one_of_same_index(tmp_path: Path) -> None:
     async with running(tmp_path, keep=1) as group:
         await count_to_15(group)

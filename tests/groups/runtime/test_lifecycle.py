@@ -251,6 +251,7 @@ async def test_machine_error_stays_cause_when_closing_store_fails(
     assert len(closed) == 1
 
 
+@pytest.mark.slow
 async def test_commands_fail_with_reason_while_disk_is_full(world: World) -> None:
     node = await world.node()
     store = FakeStore()
@@ -270,6 +271,7 @@ async def test_commands_fail_with_reason_while_disk_is_full(world: World) -> Non
     await group.close()
 
 
+@pytest.mark.slow
 async def test_quorum_restored_resolves_after_store_was_reopened(
     world: World,
 ) -> None:
@@ -380,6 +382,7 @@ async def test_driver_stops_before_log_is_deleted(
     assert running == [False]
 
 
+@pytest.mark.slow
 async def test_pending_remove_and_leave_fail_when_group_closes(world: World) -> None:
     nodes, _, groups = await formed(world)
     world.hub.isolate(nodes[0].peer)

@@ -90,7 +90,7 @@ def spare_descriptors(count: int) -> Generator[None]:
         yield
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "can_list"), [(OUTAGE, False), (OUTAGE, True), (ConnectionResetError(), True)]
 )
@@ -107,6 +107,7 @@ async def test_start_waits_for_snapshot_store_and_keeps_its_files(
     assert files(tmp_path) == before
 
 
+@pytest.mark.slow
 async def test_start_waits_for_older_snapshot_if_recorded_one_is_corrupt(tmp_path: Path) -> None:
     older, newest = await fill(tmp_path, 2)
     corrupt(newest)
@@ -119,6 +120,7 @@ async def test_start_waits_for_older_snapshot_if_recorded_one_is_corrupt(tmp_pat
         assert await group.query(VALUE) == 25
 
 
+@pytest.mark.slow
 async def test_restore_of_machine_that_lacks_descriptors_is_repeated(tmp_path: Path) -> None:
     await fill(tmp_path, 1, keep=1)
     machine = Probe()
@@ -142,6 +144,7 @@ async def test_snapshot_that_stays_unreadable_is_replaced_by_that_of_a_peer(
     assert await member.value() == 10
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize("spare", [0, 3])
 async def test_start_waits_for_descriptors_to_open_store(tmp_path: Path, spare: int) -> None:
@@ -165,6 +168,7 @@ async def test_start_waits_for_another_program_to_release_the_database(tmp_path:
             assert await group.query(VALUE) == 15
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "error", [NO_DESCRIPTORS, ConnectionResetError(), Exception(os.strerror(errno.EDQUOT))]
 )

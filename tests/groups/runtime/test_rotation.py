@@ -119,6 +119,7 @@ async def test_rotation_keeps_bonds_and_state_and_never_sends_the_new_key(
     assert not any(secret in frame.hex() or secret.encode() in frame for frame in frames)
 
 
+@pytest.mark.slow
 async def test_finish_removes_a_leader_without_the_new_key_and_keeps_it_out(site: Site) -> None:
     members = await site.trio(KEY, KEY, KEY)
     await add(members[0], "before")
@@ -175,6 +176,7 @@ async def test_retired_key_stays_retired_after_a_restart(site: Site) -> None:
     await two.refuses_old_key(thief)
 
 
+@pytest.mark.slow
 async def test_member_that_missed_the_finish_learns_it_from_a_peer(site: Site) -> None:
     one, two, absent = await site.trio(BOTH, BOTH, BOTH)
     await absent.group.close()

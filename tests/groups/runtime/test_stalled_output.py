@@ -13,6 +13,7 @@ from mosaik.storage.snapshots import file, stalls
 from tests.groups.runtime.snapshots.harness import ONE, FlakyStore, Gate, Probe, running
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("owner", "name"), [(SqliteEngine, "sync"), (file, "_publish"), (backup_file, "_publish")]
 )
@@ -43,6 +44,7 @@ async def test_hanging_write_leaves_the_default_executor_free(
         await task
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("hook", ["before_put", "after_put", "in_snapshot"])
 async def test_stall_is_a_problem_only_while_the_store_is_the_cause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hook: str

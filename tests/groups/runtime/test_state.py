@@ -24,6 +24,7 @@ async def value_when_online(group: CounterGroup) -> int:
     return await group.query(Counter.Value(), Consistency.WEAK)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_online_after_a_restart_of_all_nodes_includes_the_replay(
     world: World, size: int
@@ -43,7 +44,7 @@ async def test_online_after_a_restart_of_all_nodes_includes_the_replay(
     await close_all(groups)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["new member", "observer", "restarted observer"])
 async def test_online_includes_the_backlog_and_resolves_under_steady_writes(
     world: World, role: str
@@ -89,6 +90,7 @@ async def test_inspect_reports_offline_until_the_log_is_applied(
     await group.close()
 
 
+@pytest.mark.slow
 async def test_voter_resolves_once_the_promotion_is_committed(world: World) -> None:
     config = fast(**TIMEOUTS)
     groups = [join(await world.node(), config=config)]

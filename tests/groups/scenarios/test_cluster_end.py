@@ -85,6 +85,7 @@ async def test_every_node_reports_a_split_until_one_cluster_is_gone(world: World
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_survivor_refuses_writes_after_volatile_majority_restarts(world: World) -> None:
     """Two of three in-memory voters restart, so acknowledged commands may be lost."""
     nodes = [await world.node(durable=False) for _ in range(3)]

@@ -58,7 +58,7 @@ async def submit_until(stop: asyncio.Event, group: CounterGroup) -> int:
     return count
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["transfer_leadership", "close", "leave", "close in memory"])
 async def test_leader_change_under_load_applies_every_command_once(world: World, how: str) -> None:
     groups = await cluster(world, durable=how != "close in memory")
@@ -97,6 +97,7 @@ def delay(
     return delayed
 
 
+@pytest.mark.slow
 async def test_command_that_a_closing_leader_never_read_is_applied_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,6 +110,7 @@ async def test_command_that_a_closing_leader_never_read_is_applied_once(
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_command_succeeds_when_commit_of_new_leader_overtakes_reply(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,6 +165,7 @@ def drop(handles: list[CounterGroup]) -> None:
         handles.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threaded", [False, True], ids=["on the loop", "in a thread"])
 async def test_dropping_last_handle_of_leader_transfers_leadership(
     world: World, threaded: bool

@@ -21,6 +21,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> str:
     return "\n".join(r.getMessage() for r in caplog.records if r.levelno == logging.WARNING)
 
 
+@pytest.mark.slow
 async def test_voters_replaced_in_turn_leader_first_keep_every_command(world: World) -> None:
     _, old = await formed(world, dead_voter_timeout=NEVER)
     old.sort(key=lambda group: not group.is_leader)
@@ -63,6 +64,7 @@ async def test_durable_replica_of_a_volatile_group_is_warned(
     await close_all([first, durable])
 
 
+@pytest.mark.slow
 async def test_bootstrap_with_too_few_durable_nodes_logs_why_it_waits(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -86,6 +88,7 @@ async def test_durable_member_whose_store_turned_volatile_is_refused(world: Worl
     assert isinstance(ended.value.__cause__, ConfigError)
 
 
+@pytest.mark.slow
 async def test_voters_replaced_as_soon_as_each_successor_is_online_keep_the_quorum(
     world: World,
 ) -> None:

@@ -124,6 +124,7 @@ async def test_leader_with_a_slow_disk_lets_forwarded_commands_wait(
     assert (await later).result == 3
 
 
+@pytest.mark.slow
 async def test_in_memory_node_frees_pruned_entries_and_old_snapshots(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -46,6 +46,7 @@ async def test_change_from_follower_reaches_core_and_runtime_of_every_member(
         assert (await member.group.inspect()).settings["election_timeout"] == 3
 
 
+@pytest.mark.slow
 async def test_change_survives_pruning_and_restart_and_reaches_new_member(members: Members) -> None:
     (first,) = await members.form(1)
     await first.group.reconfigure(heartbeat_interval=0.5, election_timeout=5, max_voters=1)
@@ -62,6 +63,7 @@ async def test_change_survives_pruning_and_restart_and_reaches_new_member(member
     assert [timing.interval for timing in timings(first.group)] == [0.5]
 
 
+@pytest.mark.slow
 async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(
     members: Members,
 ) -> None:
@@ -75,6 +77,7 @@ async def test_raising_max_voters_promotes_learner_and_lowering_it_is_refused(
         await second.reconfigure(max_voters=1)
 
 
+@pytest.mark.slow
 async def test_concurrent_changes_are_validated_against_each_other(members: Members) -> None:
     _, one, other = await members.form(3)
     await one.group.reconfigure(election_timeout=5)
@@ -87,6 +90,7 @@ async def test_concurrent_changes_are_validated_against_each_other(members: Memb
     assert "must be longer than heartbeat_interval" in str(error)
 
 
+@pytest.mark.slow
 async def test_concurrent_changes_of_different_settings_are_both_kept(members: Members) -> None:
     _, one, other = await members.form(3)
     await asyncio.gather(
@@ -96,6 +100,7 @@ async def test_concurrent_changes_of_different_settings_are_both_kept(members: M
     assert (settings.query_timeout, settings.forward_timeout) == (3, 4)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
@@ -118,6 +123,7 @@ async def test_invalid_change_is_refused_and_not_logged(
     assert member.group.log_position == before
 
 
+@pytest.mark.slow
 async def test_without_quorum_new_timeouts_apply_and_change_is_unknown(members: Members) -> None:
     leader, *followers = await members.form(3)
     await leader.group.reconfigure(election_timeout=0.1, forward_timeout=0.1, query_timeout=0.13)

@@ -29,6 +29,7 @@ async def test_remove_takes_crashed_follower_out_of_voters(world: World) -> None
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_remove_on_lagging_node_catches_up_first(world: World) -> None:
     """The node's stale configuration does not list the peer yet."""
     nodes, groups = await formed(world)

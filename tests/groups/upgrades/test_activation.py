@@ -19,6 +19,7 @@ from tests.groups.upgrades.support import V1, V2, Add, AddV2, Clear, Nodes, Tota
 from tests.waiting import until
 
 
+@pytest.mark.slow
 async def test_new_group_starts_at_the_version_of_its_nodes(nodes: Nodes) -> None:
     for node in await nodes.form(V2(), V2(), V2(), auto_upgrade=False):
         assert node.group.machine_version == 2
@@ -46,6 +47,7 @@ async def test_version_rises_with_the_last_node_and_old_entries_keep_their_meani
     assert (third.machine.seen, third.machine.migrations) == ([1, 1, 2], [2])
 
 
+@pytest.mark.slow
 async def test_upgrade_names_an_old_observer_and_a_member_without_a_bond(nodes: Nodes) -> None:
     first, second, third = await nodes.form(V2(), V2(), V1())
     observer = await nodes.add()
@@ -63,6 +65,7 @@ async def test_upgrade_names_an_old_observer_and_a_member_without_a_bond(nodes: 
     assert await third.group.query(Total()) == 1
 
 
+@pytest.mark.slow
 async def test_one_member_without_auto_upgrade_makes_the_group_wait_for_upgrade(
     nodes: Nodes,
 ) -> None:
@@ -98,6 +101,7 @@ async def test_refused_record_is_proposed_again_without_a_busy_loop(
     assert refused_at[-1] - refused_at[0] > group.settings.heartbeat_interval
 
 
+@pytest.mark.slow
 async def test_snapshot_is_migrated_only_if_it_precedes_the_activation(nodes: Nodes) -> None:
     (node,) = await nodes.form(V1())
     await node.group.execute(Add(3))
@@ -153,6 +157,7 @@ async def test_durable_machine_that_lost_its_migration_restores_the_snapshot(nod
     assert await (await node.restart(machine)).query(Total()) == 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_old_code_stops_at_its_own_log_and_new_code_continues(
     nodes: Nodes, has_snapshot: bool
@@ -171,6 +176,7 @@ async def test_old_code_stops_at_its_own_log_and_new_code_continues(
     assert await node.total_with(V2()) == 200
 
 
+@pytest.mark.slow
 async def test_old_code_does_not_restore_a_newer_snapshot_from_the_leader(nodes: Nodes) -> None:
     await nodes.form(V2(), V2(), V1())
     *others, late = nodes
@@ -215,6 +221,7 @@ async def test_error_in_migrate_stops_the_node_and_keeps_the_log(nodes: Nodes) -
     assert await node.total_with(V2()) == 100
 
 
+@pytest.mark.slow
 async def test_online_raises_on_nodes_that_replay_a_failing_command(nodes: Nodes) -> None:
     class Broken(V1):
         def apply(self, command: Add, context: ApplyContext) -> int:

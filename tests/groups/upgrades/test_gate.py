@@ -56,6 +56,7 @@ async def upgradable(nodes: Nodes) -> list[Node]:
     return await nodes.by_role()
 
 
+@pytest.mark.slow
 async def test_lagging_follower_holds_a_new_command_and_keeps_the_order(nodes: Nodes) -> None:
     leader, follower, _ = await upgradable(nodes)
     with pytest.MonkeyPatch.context() as patch:
@@ -67,6 +68,7 @@ async def test_lagging_follower_holds_a_new_command_and_keeps_the_order(nodes: N
     assert [(await new).result, (await old).result] == [200, 300]
 
 
+@pytest.mark.slow
 async def test_leader_that_has_not_applied_the_activation_accepts_new_commands(
     nodes: Nodes,
 ) -> None:
@@ -78,6 +80,7 @@ async def test_leader_that_has_not_applied_the_activation_accepts_new_commands(
         assert leader.group.machine_version == 1
 
 
+@pytest.mark.slow
 async def test_leader_refuses_a_new_command_that_a_member_failed_to_check(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

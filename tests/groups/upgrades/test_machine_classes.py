@@ -81,6 +81,7 @@ async def test_new_argument_that_only_decodes_to_its_default_is_refused(nodes: N
     assert (await (await node.restart(Shop())).execute(Shop.order(2))).result == 20
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_changed_default_of_an_attribute_stops_the_node(
     nodes: Nodes, has_snapshot: bool

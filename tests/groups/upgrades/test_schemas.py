@@ -47,6 +47,7 @@ def assert_names(error: BaseException | None, path: str) -> None:
     assert f"'{path}' is " in str(error)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("machine", "path"), [(Changed, "add.times"), (WithClear, "clear")])
 async def test_new_node_with_changed_commands_stops_and_bootstraps_nothing(
     nodes: Nodes, machine: type[V1], path: str
@@ -61,6 +62,7 @@ async def test_new_node_with_changed_commands_stops_and_bootstraps_nothing(
     assert await second.total_with(V1()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_changed_code_appends_nothing_to_a_stored_log(
     nodes: Nodes, has_snapshot: bool
@@ -78,6 +80,7 @@ async def test_changed_code_appends_nothing_to_a_stored_log(
     assert await node.total_with(V1()) == 1
 
 
+@pytest.mark.slow
 async def test_member_with_a_changed_later_version_stops_and_the_others_continue(
     nodes: Nodes,
 ) -> None:
@@ -101,6 +104,7 @@ async def test_log_without_a_record_adopts_the_schema_of_the_running_code(nodes:
     assert_names(await node.failure(Changed()), "add.times")
 
 
+@pytest.mark.slow
 async def test_machine_without_a_schema_is_not_compared(nodes: Nodes) -> None:
     first, second = await nodes.form(V1(), V1())
     await first.group.execute(Add(1))

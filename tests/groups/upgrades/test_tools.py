@@ -48,6 +48,7 @@ async def test_client_is_refused_until_the_upgrade(tmp_path: Path) -> None:
         assert (await client.execute(AddV2(1, times=2))).result == 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "tool",
     ["restore", *(pytest.param(each, marks=pytest.mark.slow) for each in ("copy", "recover"))],

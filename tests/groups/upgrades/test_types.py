@@ -68,6 +68,7 @@ OLD, NEW = release(1), release(2)
 SMS, FAST = Unknown("Kind", "sms"), Unknown("", "fast")
 
 
+@pytest.mark.slow
 async def test_new_member_is_refused_until_its_version_is_in_force(nodes: Nodes) -> None:
     (node,) = await nodes.form(OLD.Queue(), auto_upgrade=False)
     group = await node.restart(NEW.Queue())
@@ -201,6 +202,7 @@ def record(name: str = "Entry", **fields: Any) -> Any:
     return make_dataclass(name, [(field, of, None) for field, of in fields.items()])
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_changed_type_of_an_attribute_stops_the_node(
     nodes: Nodes, has_snapshot: bool

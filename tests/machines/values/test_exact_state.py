@@ -117,6 +117,7 @@ def labelled() -> Any:
     return value
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("of", "value"),
     [
@@ -140,6 +141,7 @@ def test_restore_rebuilds_the_values_and_not_their_annotation(of: Any, value: An
     assert max(map(len, machine.snapshot())) < 300_000
 
 
+@pytest.mark.slow
 def test_linked_list_is_restored_and_returned_at_any_depth() -> None:
     first = last = Node[Any](None)
     for _ in range(5000):

@@ -3,9 +3,12 @@
 import subprocess
 import sys
 
+import pytest
+
 from mosaik.primitives.encoding.codec import Codec
 
 
+@pytest.mark.slow
 def test_canonical_encoding_is_equal_in_every_process() -> None:
     """The iteration order of a set depends on the process's hash seed."""
     program = """

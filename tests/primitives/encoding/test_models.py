@@ -205,6 +205,7 @@ class Plain(BaseModel):
     color: Annotated[Color | None, Field(description="")]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("of", "message"),
     [

@@ -119,6 +119,7 @@ PLACES: list[tuple[Callable[[Any], Any], str]] = [
 ]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("bad", "remedy"), REFUSED, ids=repr)
 def test_lossy_type_is_refused_at_any_depth_with_path_and_remedy(bad: Any, remedy: str) -> None:
     with pytest.raises(CodecError, match=remedy):

@@ -63,7 +63,7 @@ SPECIAL = {
 }
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SPECIAL.values(), ids=SPECIAL)
 def test_correct_core_passes_special_scenario(scenario: Scenario) -> None:
     for seed in range(12):
@@ -113,6 +113,7 @@ def test_summary_fails_if_counter_is_below_minimum(missing: str) -> None:
     assert any(missing in line for line in summary.lines() if "low coverage" in line)
 
 
+@pytest.mark.slow
 def test_liveness_is_violated_if_no_node_campaigns() -> None:
     quiet = replace(scenarios.CHURN, seconds=3.0, faults={"crash leader": 1})
     with pytest.MonkeyPatch.context() as patch:
@@ -163,6 +164,7 @@ def churn(seeds: range) -> None:
         Simulation(seed, replace(scenarios.CHURN, seconds=32.0)).run()
 
 
+@pytest.mark.slow
 def test_unanswered_command_is_detected() -> None:
     def submit(core: Core, item: Submit) -> None:
         if item.token % 7:

@@ -42,6 +42,7 @@ def test_run_seed_reports_unexpected_exception_as_violation() -> None:
     assert result.seed == 2
 
 
+@pytest.mark.slow
 def test_violation_during_write_fails_run() -> None:
     """The library treats any exception from a store as a failed write, reopens it and continues."""
 

@@ -101,6 +101,7 @@ def test_correct_code_rejects_requests_after_quorum_loss() -> None:
     )
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("missing", MIN_COVERAGE)
 def test_summary_fails_if_counter_is_below_minimum(missing: str) -> None:
     summary = Summary(MIN_COVERAGE, replay_command)

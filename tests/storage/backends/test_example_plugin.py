@@ -61,6 +61,7 @@ def test_example_backend_passes_rule_when_compacting_on_every_commit(rule: Rule)
     assert_passes(rule, COMPACTING)
 
 
+@pytest.mark.slow
 def test_example_backend_declares_all_capabilities(tmp_path: Path) -> None:
     store = open_storage(f"file://{tmp_path}/store.log", peer=PEER)
     assert store.describe().capabilities == frozenset(Capability)

@@ -28,6 +28,7 @@ def can_lock(backend: str, directory: Path) -> bool:
     return not subprocess.run(command, cwd=directory, capture_output=True, check=False).returncode
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("opens", [1, 2])
 def test_engine_lock_outlasts_copy_by_own_process(
     durable_backend: str, tmp_path: Path, opens: int

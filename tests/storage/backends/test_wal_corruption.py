@@ -114,6 +114,7 @@ def test_planted_bug_without_watermark_check_accepts_truncated_wal(
         assert_corrupt_wal_is_refused(killed, tmp_path, cut_a_little)
 
 
+@pytest.mark.slow
 def test_open_accepts_torn_write_after_last_acknowledged_entry(
     killed: Path, tmp_path: Path
 ) -> None:
@@ -125,6 +126,7 @@ def test_open_accepts_torn_write_after_last_acknowledged_entry(
         assert store.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("write_afterwards", [False, True])
 def test_refused_open_preserves_corrupt_wal(
     killed: Path, tmp_path: Path, *, write_afterwards: bool
@@ -151,6 +153,7 @@ def test_refused_open_preserves_corrupt_wal(
         assert store.log(identity()).get_range(0, COUNT + 1) == entries(COUNT)
 
 
+@pytest.mark.slow
 def test_saved_sqlite_wal_is_restored_after_a_kill(killed: Path, tmp_path: Path) -> None:
     if killed.name != "sqlite":
         pytest.skip("tests SQLite's saved copy")
@@ -168,6 +171,7 @@ def test_saved_sqlite_wal_is_restored_after_a_kill(killed: Path, tmp_path: Path)
         assert store.log(identity()).last_id.index == COUNT
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("open_", [open_and_close, open_existing])
 @pytest.mark.parametrize("ended_by", [OSError(errno.ENOSPC, "disk full"), KeyboardInterrupt()])
 def test_sqlite_wal_survives_failure_to_copy_it(
@@ -217,6 +221,7 @@ def test_sqlite_wal_without_database_is_refused_and_preserved(
         assert store.log(identity()).last_id.index == COUNT
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("at", [8, 30])
 def test_sqlite_wal_with_corrupt_header_is_refused_and_preserved(
     killed: Path, tmp_path: Path, at: int
@@ -305,6 +310,7 @@ def assert_lost_vote_is_detected(directory: Path, header: int | None = None) -> 
         assert (log.last_id.index, log.hard_state.term) == (4, 7)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("header", [None, 3, 9, 16, 20, 24])
 def test_open_detects_lost_vote_that_the_watermark_does_not_cover(
     tmp_path: Path, header: int | None

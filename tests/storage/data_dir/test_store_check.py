@@ -51,7 +51,7 @@ def store_of(node: Path, backend: str) -> Path:
     return node / ("sqlite.db" if backend == "sqlite" else backend)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_unmounted_volume_is_refused_untouched_and_works_once_it_is_back(
     durable_backend: str, node: Path, tmp_path: Path
 ) -> None:
@@ -68,7 +68,7 @@ def test_unmounted_volume_is_refused_untouched_and_works_once_it_is_back(
     assert add(node, url) == 2
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_store_behind_a_link_is_accepted_and_a_dangling_link_refused(
     durable_backend: str, node: Path, tmp_path: Path
 ) -> None:
@@ -103,6 +103,7 @@ def test_dangling_data_directory_is_refused(node: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "unmounted").exists()
 
 
+@pytest.mark.slow
 def test_moved_data_directory_and_moved_store_keep_working(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
     moved = node.rename(tmp_path / "moved")
@@ -128,6 +129,7 @@ def test_deleted_store_starts_empty_only_after_the_printed_reset(
     refusal(node, "memory")  # A reset permits only one empty start.
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("url", ["lmdb", "sqlite", "memory"])
 def test_reset_accepts_the_url_of_a_store_that_does_not_exist(url: str, node: Path) -> None:
     add(node, "lmdb")
@@ -141,6 +143,7 @@ def test_reset_without_a_store_or_an_entry_is_an_error(node: Path) -> None:
     assert main(["log", "reset", "--data-dir", str(node), "--yes"]) != 0
 
 
+@pytest.mark.slow
 def test_changed_url_is_refused_until_the_printed_copy(node: Path) -> None:
     add(node, "sqlite")
     assert "memory" in refusal(node, None).found, "the store was removed from the configuration"
@@ -154,6 +157,7 @@ def test_changed_url_is_refused_until_the_printed_copy(node: Path) -> None:
     assert add(node, "lmdb") == 3
 
 
+@pytest.mark.slow
 def test_directory_without_its_manifest_starts_no_empty_log(node: Path) -> None:
     add(node, "sqlite")
     shutil.rmtree(node / "manifest")
@@ -167,6 +171,7 @@ def test_directory_without_its_manifest_starts_no_empty_log(node: Path) -> None:
     assert add(node, "lmdb") == 1
 
 
+@pytest.mark.slow
 def test_lost_manifest_protects_another_store_after_one_group_has_started(node: Path) -> None:
     add(node, "sqlite")
     add(node, "lmdb", key=OTHER_KEY, allow_unserved_logs=True)
@@ -176,6 +181,7 @@ def test_lost_manifest_protects_another_store_after_one_group_has_started(node: 
     assert error.expected == str(node / "lmdb" / "mosaik.watermark")
 
 
+@pytest.mark.slow
 def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
     shutil.copytree(node / "lmdb", tmp_path / "before")
@@ -192,6 +198,7 @@ def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: 
     assert "older copy" in refusal(node, f"lmdb://{tmp_path}/killed/lmdb").found, "of the same term"
 
 
+@pytest.mark.slow
 def test_store_from_before_a_reset_is_refused(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
     shutil.copytree(node / "lmdb", tmp_path / "old")
@@ -205,6 +212,7 @@ def test_store_from_before_a_reset_is_refused(node: Path, tmp_path: Path) -> Non
     assert add(node, "lmdb") == 1
 
 
+@pytest.mark.slow
 def test_store_of_another_node_is_refused_and_not_offered_for_reset(
     node: Path, tmp_path: Path
 ) -> None:
@@ -216,6 +224,7 @@ def test_store_of_another_node_is_refused_and_not_offered_for_reset(
     assert add(tmp_path / "other", "lmdb") == 2
 
 
+@pytest.mark.slow
 def test_changed_machine_with_a_missing_store_is_refused(node: Path, tmp_path: Path) -> None:
     add(node, "lmdb")
     assert add(node, "sqlite", machine=OtherCounter()) == 1, "in another store it is independent"
@@ -229,6 +238,7 @@ def test_changed_machine_with_a_missing_store_is_refused(node: Path, tmp_path: P
     assert "holds no log" in refusal(other, "lmdb", machine=OtherCounter()).found
 
 
+@pytest.mark.slow
 def test_missing_log_is_refused_and_reset_apart_from_another_log_of_its_key(node: Path) -> None:
     add(node, "lmdb")
     add(node, "lmdb", machine=OtherCounter(), allow_unserved_logs=True)
@@ -260,6 +270,7 @@ def test_opened_store_given_as_an_instance_is_checked(node: Path, tmp_path: Path
         assert add(node, right) == 2
 
 
+@pytest.mark.slow
 def test_application_store_on_an_unmounted_volume_is_refused(node: Path, tmp_path: Path) -> None:
     volume = tmp_path / "volume"
     assert add(node, CountingLmdb(volume / "raft")) == 1
@@ -273,6 +284,7 @@ def test_application_store_on_an_unmounted_volume_is_refused(node: Path, tmp_pat
     assert add(node, CountingLmdb(volume / "raft")) == 1
 
 
+@pytest.mark.slow
 def test_application_store_without_a_path_is_refused_when_empty(node: Path) -> None:
     store = DictStore()
     assert add(node, store) == 1
@@ -283,6 +295,7 @@ def test_application_store_without_a_path_is_refused_when_empty(node: Path) -> N
     assert add(node, DictStore()) == 1
 
 
+@pytest.mark.slow
 def test_one_key_with_two_machines_may_use_two_stores_without_a_path(node: Path) -> None:
     one, two = DictStore(), DictStore()
     for count in (1, 2):
@@ -306,6 +319,7 @@ def test_new_machine_with_a_new_store_warns_about_the_log_of_its_key(
     assert "sqlite.db" in warning
 
 
+@pytest.mark.slow
 def test_printed_copy_works_after_the_data_directory_was_moved(node: Path, tmp_path: Path) -> None:
     assert add(node, "sqlite") == 1
     moved = node.rename(tmp_path / "moved")
@@ -318,6 +332,7 @@ class JournalInDirectory(Journal):
         super().__init__(str(directory / "journal.db"))
 
 
+@pytest.mark.slow
 def test_copy_is_printed_only_for_a_class_that_is_constructed_from_its_path(node: Path) -> None:
     assert add(node, "sqlite") == 1
     assert "`mosaik log copy " not in str(refusal(node, JournalInDirectory(node)))
@@ -349,7 +364,7 @@ def test_relative_path_in_another_working_directory_is_refused(
     assert refusal(node, LmdbLogStore("raft")).expected == f"lmdb://{tmp_path}/raft"
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("content", [b"", b"\xff\xfe", b'{"format": 2}', b"[" * 100_000])
 def test_corrupt_entry_is_refused_until_it_is_deleted(content: bytes, node: Path) -> None:
     add(node, "lmdb")
@@ -362,6 +377,7 @@ def test_corrupt_entry_is_refused_until_it_is_deleted(content: bytes, node: Path
     assert path.exists()
 
 
+@pytest.mark.slow
 def test_log_is_not_used_before_its_entry_is_durable(
     node: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -400,6 +416,7 @@ def test_manifest_is_written_off_the_event_loop_and_not_per_command(
     assert threading.current_thread() not in threads
 
 
+@pytest.mark.slow
 def test_any_store_is_accepted_after_leave(node: Path) -> None:
     async def leave() -> None:
         async with Network("test", data_dir=node) as network, join(network, "lmdb") as group:
@@ -411,7 +428,7 @@ def test_any_store_is_accepted_after_leave(node: Path) -> None:
     assert add(node, "sqlite") == 1
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("resets", [0, 2], ids=["same-replica", "backup-of-an-earlier-replica"])
 def test_restored_store_is_accepted(resets: int, node: Path, tmp_path: Path) -> None:
     backup, url = str(tmp_path / "backup"), f"lmdb://{tmp_path}/restored"

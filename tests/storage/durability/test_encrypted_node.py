@@ -209,6 +209,7 @@ async def test_saved_copy_of_a_write_ahead_log_does_not_hold_the_marker(tmp_path
     assert leaks(crashed) == []
 
 
+@pytest.mark.slow
 async def test_node_with_wrong_or_missing_key_ends_and_keeps_its_data(tmp_path: Path) -> None:
     await fill(tmp_path, KEY)
     for keys in ((), (NEW_KEY,)):
@@ -216,6 +217,7 @@ async def test_node_with_wrong_or_missing_key_ends_and_keeps_its_data(tmp_path: 
     await require_serves(tmp_path, KEY)
 
 
+@pytest.mark.slow
 async def test_node_that_lacks_the_key_of_its_snapshot_ends(tmp_path: Path) -> None:
     await fill(tmp_path, KEY)
     shutil.copytree(tmp_path / "snapshots", tmp_path / "earlier")
@@ -287,6 +289,7 @@ async def test_operator_without_the_key_fetches_an_encrypted_backup(tmp_path: Pa
     assert leaks(tmp_path) == []
 
 
+@pytest.mark.slow
 async def test_refused_restore_leaves_an_existing_store_with_its_key(tmp_path: Path) -> None:
     await fill(tmp_path, KEY)
     keys = key_option(tmp_path, NEW_KEY), key_option(tmp_path, KEY)
@@ -356,6 +359,7 @@ async def test_offline_tools_take_the_key_and_write_no_plaintext(tmp_path: Path)
     assert not [*(directory / "snapshots").iterdir()]
 
 
+@pytest.mark.slow
 async def test_network_reads_configured_key_files(tmp_path: Path) -> None:
     await fill(tmp_path, KEY)
     for name, key in (("new", NEW_KEY), ("old", KEY)):

@@ -57,6 +57,7 @@ FORGERIES: dict[str, Callable[[bytes, bytes], bytes]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("forgery", FORGERIES)
 async def test_forged_object_is_invalid(tmp_path: Path, forgery: str) -> None:
     store = store_in(tmp_path, KEY)

@@ -213,6 +213,7 @@ def test_mark_faulty_after_snapshot_stops_at_snapshot_and_uses_its_configuration
     stored.assert_pruned_and_intact(store)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("truncates", [False, True])
 @pytest.mark.parametrize("byte", [PAYLOAD, INDEX])
 @pytest.mark.parametrize("per_segment", [1, 5])
@@ -263,6 +264,7 @@ class CrashAfterCommit(DiskEngine):
             raise OSError("killed")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("following", [0, 3])
 @pytest.mark.parametrize("condition", ["intact", "suspect", "faulty"])
 @pytest.mark.parametrize("engine", [CrashBeforeCommit, CrashAfterCommit, DiskEngine])

@@ -185,6 +185,7 @@ def test_open_detects_emptied_store(stored: StoredLog) -> None:
         stored.open()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("offset", [0, 5, 10, 20, 33, 37, 45])
 def test_open_refuses_corrupt_entry_at_watermark(stored: StoredLog, offset: int) -> None:
     stored.lose(7, 9)

@@ -115,6 +115,7 @@ def test_append_discards_stored_entries_of_another_branch(tmp_path: Path) -> Non
     store.close()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("per_segment", [1, 3, COUNT])
 @pytest.mark.parametrize("up_to", [2, 4, 99])
 def test_pruning_keeps_entries_after_faulty_one(

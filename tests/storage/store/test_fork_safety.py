@@ -47,7 +47,7 @@ else:
 """
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["exit", "return", "drop"])
 def test_exit_of_forked_child_loses_no_acknowledged_entry(
     durable_backend: str, how: str, tmp_path: Path
@@ -76,6 +76,7 @@ os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="on_exit needs glibc")
 def test_child_of_rocksdb_user_skips_native_exit_handlers_and_keeps_status(tmp_path: Path) -> None:
     require("rocksdb")
@@ -107,6 +108,7 @@ def run_forked(work: Callable[[], object]) -> Callable[[], str]:
     return wait_for_result
 
 
+@pytest.mark.slow_variants
 def test_child_refuses_store_that_was_open_at_fork(durable_backend: str, tmp_path: Path) -> None:
     """In the child, the engine's tables still list the store as open after the parent has closed it."""
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)

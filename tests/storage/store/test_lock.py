@@ -51,6 +51,7 @@ def test_forked_child_neither_holds_lock_nor_uses_store(tmp_path: Path) -> None:
             os.close(descriptor)
 
 
+@pytest.mark.slow_variants
 def test_forked_child_is_refused_by_lock_of_parent(durable_backend: str, tmp_path: Path) -> None:
     """The child must not share the store through the pool that it inherited."""
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)

@@ -102,6 +102,7 @@ def assert_every_flip_is_exact() -> None:
             assert valid_prefix(1, blob) == ([None, *ENTRIES][min(corrupt) - 1], 8), where
 
 
+@pytest.mark.slow
 def test_every_flipped_bit_is_reported_for_exactly_the_entries_that_depend_on_it() -> None:
     assert_every_flip_is_exact()
 
@@ -149,6 +150,7 @@ def test_repair_of_a_run_without_a_header_keeps_the_runs_after_it() -> None:
     assert list(read(reader_of(stored), 1, 8, ALL)) == ENTRIES
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(3))
 def test_random_corruption_is_never_served_and_is_always_repairable(seed: int) -> None:
     rng = random.Random(seed)

@@ -42,12 +42,13 @@ def underestimating_offsets(size: int, *, zeroed: int = 0) -> list[int]:
     return found
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 def test_valid_prefix_never_underestimates_after_bit_flip(size: int) -> None:
     assert underestimating_offsets(size) == []
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("size", SIZES)
 def test_valid_prefix_never_underestimates_after_zeroed_bytes(size: int) -> None:
     assert underestimating_offsets(size, zeroed=16) == []
@@ -73,6 +74,7 @@ def reader_of(blob: bytes) -> ReadSegments:
     return found
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("size", SIZES)
 def test_valid_prefix_never_underestimates_truncated_segment(size: int) -> None:
     """The engine stores a value's size in its own structures, which can be corrupted too."""

@@ -145,6 +145,7 @@ def test_digest_ignores_set_order() -> None:
     assert outputs[0][0] == outputs[1][0]
 
 
+@pytest.mark.slow
 def test_digest_visits_shared_and_cyclic_objects_once() -> None:
     """Visiting each node twice would take exponential time."""
     assert digest_of(linked(*range(3000))) == digest_of(linked(*range(3000)))

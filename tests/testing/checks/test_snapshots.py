@@ -101,6 +101,7 @@ class YieldsText(Lists):
         return ["text"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("machine", "message"),
     [

@@ -135,6 +135,7 @@ def test_unknown_scheme_part_is_reported_with_suggestion() -> None:
         open_storage("switched+memori://", peer=PEER)
 
 
+@pytest.mark.slow
 def test_plugin_lookup_recovers_from_descriptor_exhaustion(tmp_path: Path) -> None:
     """A lookup that failed for lack of a file descriptor must not be cached."""
     program = f"""
@@ -215,7 +216,7 @@ def fail_commit(monkeypatch: pytest.MonkeyPatch, faults: dict[str, tuple[str, in
     monkeypatch.setattr(EngineStore, "transact", failing)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["sync", "write", "full"])
 async def test_replica_reopens_failed_store_and_continues(
     fault: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
@@ -245,6 +246,7 @@ async def test_replica_reopens_failed_store_and_continues(
     store.close()
 
 
+@pytest.mark.slow
 async def test_three_replicas_agree_after_each_disk_fails(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

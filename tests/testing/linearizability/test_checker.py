@@ -221,6 +221,7 @@ def test_checker_agrees_with_oracle_on_known_log_indexes(
     assert not disagrees(indexed)
 
 
+@pytest.mark.slow
 def test_checker_is_fast_with_many_unknown_outcomes() -> None:
     """Thirty open operations have a billion subsets."""
     lost = [op(Write(1000 + n), UNKNOWN, n, None) for n in range(30)]

@@ -109,6 +109,7 @@ async def test_one_way_cut_removes_follower_from_quorum(tmp_path: Path) -> None:
         await assert_no_loss(cluster, recorder)
 
 
+@pytest.mark.slow
 async def test_failed_sync_loses_no_acknowledged_command(tmp_path: Path) -> None:
     recorder = Recorder()
     async with make_cluster(tmp_path) as cluster:

@@ -220,6 +220,7 @@ async def test_remote_signals_are_sent_concurrently(tmp_path: Path) -> None:
     assert [process.exit_status for process in processes] == [-signal.SIGKILL] * 2
 
 
+@pytest.mark.slow
 async def test_kill_with_an_unread_request_reports_nothing_to_the_loop(make: Make) -> None:
     reported: list[str] = []
     asyncio.get_running_loop().set_exception_handler(

@@ -282,6 +282,7 @@ def test_server_kill_rule_is_not_applicable_to_local_store() -> None:
     assert run_server_kill_rule(backend(CORRECT)).outcome is RuleOutcome.NOT_APPLICABLE
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("id_", ["POWER-01", "POWER-03", "KILL-03", "ERR-02"])
 def test_backend_that_writes_through_mapping_is_not_verified(id_: str) -> None:
     skip_without_strace("POWER")

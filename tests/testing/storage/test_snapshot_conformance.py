@@ -82,6 +82,7 @@ MUTANTS = [
 ]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("rule", "mutant"), MUTANTS)
 def test_rule_fails_on_its_mutant(
     rule: str, mutant: type[MemorySnapshotStore], tmp_path: Path

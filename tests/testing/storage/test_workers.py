@@ -67,6 +67,7 @@ def test_silent_worker_is_killed_after_timeout(context: RuleContext) -> None:
     assert worker.status == -signal.SIGKILL
 
 
+@pytest.mark.slow
 def test_trace_marks_only_injected_failure(context: RuleContext) -> None:
     try:
         require_strace()
@@ -106,6 +107,7 @@ def test_workload_cycle_covers_every_kind_of_batch() -> None:
     assert all(before != after for before, after in pairwise(states))
 
 
+@pytest.mark.slow
 def test_every_workload_step_changes_state() -> None:
     """A store may skip the write and the sync for a step that changes nothing."""
     for seed in range(60):

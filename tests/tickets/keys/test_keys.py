@@ -78,6 +78,7 @@ def raw_of(key: Any) -> bytes:
 # -- formats ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", SIZES)
 def test_key_round_trips_through_every_format(kind: Any) -> None:
     for kid in (None, "2031-a"):
@@ -164,6 +165,7 @@ def test_key_rejects_wrong_size(kind: Any) -> None:
             kind.hex(wrong.hex())
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", SIZES)
 @pytest.mark.parametrize("wrong", ["text" * 8, bytearray(32), None, 5, ["a"]], ids=range(5))
 def test_key_rejects_non_bytes(kind: Any, wrong: Any) -> None:
@@ -171,6 +173,7 @@ def test_key_rejects_non_bytes(kind: Any, wrong: Any) -> None:
         kind(wrong)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", SIZES)
 @pytest.mark.parametrize("wrong", ["abc", "zz" * 32, "0x" + "00" * 32, "é" * 64, b"00", None])
 def test_hex_rejects_non_hexadecimal_input(kind: Any, wrong: Any) -> None:
@@ -239,6 +242,7 @@ SMALL_ORDER = [
 ]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("digits", SMALL_ORDER)
 def test_eddsa_key_rejects_small_order_point(digits: str) -> None:
     """Under each of these keys, a constant signature verifies for some messages."""

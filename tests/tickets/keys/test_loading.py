@@ -26,6 +26,7 @@ from tests.tickets.keys.test_keys import OTHER_PEMS
 NAMES = [key.algorithm for key in KEYS]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("key", KEYS, ids=NAMES)
 @pytest.mark.parametrize("kid", [None, "2031-a"])
 def test_key_pair_round_trips_through_files(
@@ -119,6 +120,7 @@ CONTENTS: dict[str, str | bytes] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", CONTENTS)
 def test_invalid_key_file_error_names_path(name: str, tmp_path: Path) -> None:
     path = tmp_path / "key"

@@ -46,7 +46,7 @@ async def test_acknowledged_commands_survive_restart(backend: str, tmp_path: Pat
             await group.execute_many([Counter.Increment(1)] * 10)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 async def test_two_groups_share_one_store(backend: str, tmp_path: Path) -> None:
     keys = [GroupKey.generate(), GroupKey.generate()]
     for start in range(2):
@@ -60,6 +60,7 @@ async def test_two_groups_share_one_store(backend: str, tmp_path: Path) -> None:
                 await group.close()
 
 
+@pytest.mark.slow_variants
 async def test_join_with_changed_parameter_is_refused(backend: str, tmp_path: Path) -> None:
     async with Network("test", data_dir=tmp_path) as network:
         async with join(network, backend) as group:
@@ -71,7 +72,7 @@ async def test_join_with_changed_parameter_is_refused(backend: str, tmp_path: Pa
         assert isinstance(ended.value.__cause__, StorageMismatch)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["sqlite", "lmdb", "memory"])
 async def test_join_is_refused_after_the_backend_was_changed(
     backend: str, other: str, tmp_path: Path

@@ -150,6 +150,7 @@ async def test_replica_that_gave_up_still_serves_entries_after_corrupt_one(
     await close_all([first, second, third])
 
 
+@pytest.mark.slow
 async def test_leader_resends_entries_when_repair_fails(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,6 +164,7 @@ async def test_leader_resends_entries_when_repair_fails(
     await restart_and_check(sites)
 
 
+@pytest.mark.slow
 async def test_repair_includes_earlier_corrupt_entries(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -180,6 +182,7 @@ async def test_repair_includes_earlier_corrupt_entries(
     assert "entry 6 was repaired" in caplog.text
 
 
+@pytest.mark.slow
 async def test_repair_that_finishes_after_timeout_is_kept(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

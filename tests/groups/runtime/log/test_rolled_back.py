@@ -212,6 +212,7 @@ async def test_group_ends_when_no_member_has_an_applied_entry(
     await assert_lost(members)
 
 
+@pytest.mark.slow
 async def test_rolled_back_majority_waits_for_an_unreachable_member(cluster: Cluster) -> None:
     away, *others = members = await cluster.form(has_data_dir=True)
     old = images(others)
@@ -225,6 +226,7 @@ async def test_rolled_back_majority_waits_for_an_unreachable_member(cluster: Clu
     await count_to(6, members)
 
 
+@pytest.mark.slow
 async def test_term_and_vote_survive_a_rollback(cluster: Cluster) -> None:
     members = await cluster.form()
     old, term = images(members), members[0].hard_state.term
@@ -243,6 +245,7 @@ async def test_term_and_vote_survive_a_rollback(cluster: Cluster) -> None:
     await count_to(6, members)
 
 
+@pytest.mark.slow
 async def test_snapshot_survives_a_rollback_to_before_it(cluster: Cluster) -> None:
     [member] = members = await cluster.form(1, has_data_dir=True)
     old = member.server.image()
@@ -255,6 +258,7 @@ async def test_snapshot_survives_a_rollback_to_before_it(cluster: Cluster) -> No
     assert (await member.group.execute(Counter.Increment(1))).result == 7
 
 
+@pytest.mark.slow
 async def test_node_ends_when_its_store_brings_back_a_replaced_entry(cluster: Cluster) -> None:
     members = await cluster.form()
     deposed, *others = sorted(members, key=lambda each: not each.group.is_leader)
@@ -272,6 +276,7 @@ async def test_node_ends_when_its_store_brings_back_a_replaced_entry(cluster: Cl
     await count_to(7, others)
 
 
+@pytest.mark.slow
 async def test_node_ends_when_restarted_voters_replace_an_applied_entry(cluster: Cluster) -> None:
     witness, *others = members = await cluster.form()
     old = images(members)

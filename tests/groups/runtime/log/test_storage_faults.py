@@ -267,6 +267,7 @@ async def test_poisoned_store_is_released_by_all_groups_without_recursion(world:
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_leader_with_stalled_disk_transfers_leadership(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -321,6 +322,7 @@ def slow_sync(batch: WriteBatch[Any]) -> None:
     time.sleep(0.1)
 
 
+@pytest.mark.slow
 async def test_slow_sync_does_not_block_event_loop(world: World) -> None:
     """The sync blocks its thread, never the event loop."""
     _, stores, groups = await formed(world, election_timeout=1.0)
@@ -367,6 +369,7 @@ async def test_unreachable_store_is_retried_beyond_failure_limit(
     await group.close()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("lost", ["entries", "term", "vote", "cluster"])
 async def test_group_ends_when_its_store_fails_to_notice_a_rollback(
     world: World, lost: str

@@ -96,6 +96,7 @@ def chained(error: Exception, link: str, earlier: Exception) -> Exception:
     return error
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("error", "is_visible", "expected"),
     [
@@ -189,6 +190,7 @@ async def increment(group: Group[Any, Any, Any]) -> int:
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_untrusted_majority_recovers_from_its_peer_after_a_power_loss(
     world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -219,6 +221,7 @@ async def test_untrusted_majority_recovers_from_its_peer_after_a_power_loss(
     assert caplog.text.count("was rolled back: the log of group") == 2
 
 
+@pytest.mark.slow
 async def test_sole_voter_stops_until_its_log_is_copied(world: World, tmp_path: Path) -> None:
     node, store = await world.node(), Holed(str(tmp_path / "log"))
     node.data_dir = tmp_path / "node"

@@ -48,7 +48,7 @@ async def refused_node(nodes: Nodes, directory: Path, store: Any) -> Network:
     return network
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["sqlite", "lmdb", "rocksdb", "journal", "dict"])
 async def test_refused_node_joins_once_its_parameters_are_corrected(
     nodes: Nodes, backend: str, tmp_path: Path
@@ -67,6 +67,7 @@ async def test_refused_node_joins_once_its_parameters_are_corrected(
     assert isinstance(await failure(nodes.join(network, WRONG, store=store)), StorageMismatch)
 
 
+@pytest.mark.slow
 async def test_refused_node_joins_without_its_validator_while_the_store_stays_open(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -116,6 +117,7 @@ async def test_empty_log_that_was_used_still_refuses_other_parameters(
     assert error.part == "query_timeout"
 
 
+@pytest.mark.slow
 async def test_unused_copy_in_place_of_the_used_log_is_refused_unchanged(
     nodes: Nodes, tmp_path: Path
 ) -> None:

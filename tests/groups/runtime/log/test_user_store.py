@@ -32,6 +32,7 @@ async def increment(group: Group[Any, Any, Any], by: int = 1) -> Any:
     return (await group.execute(Counter.Increment(by))).result
 
 
+@pytest.mark.slow
 async def test_two_groups_share_storage_instance_across_restarts(tmp_path: Path) -> None:
     store = Journal(str(tmp_path / "journal"))
     for run in (1, 2):

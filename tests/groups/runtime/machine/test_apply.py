@@ -112,6 +112,7 @@ class SlowCounter(Counter):
         return super().apply(command, context)
 
 
+@pytest.mark.slow
 async def test_applier_yields_to_event_loop_during_large_batch() -> None:
     """10,000 commands of 20 microseconds: 0.2 s at least, in slices of a few milliseconds."""
     harness = ApplierHarness(SlowCounter(), FakeSource(log_of(10_000), 10_000))
@@ -129,6 +130,7 @@ class SlowingCounter(Counter):
         return super().apply(command, context)
 
 
+@pytest.mark.slow
 async def test_applier_yields_within_chunk_when_commands_turn_expensive() -> None:
     """The cheap commands have grown the chunk to its largest size."""
     harness = ApplierHarness(SlowingCounter(), FakeSource(log_of(1100, every_noop=7), 1100))

@@ -208,6 +208,7 @@ async def test_second_failure_replays_only_the_commands_since_the_first(tmp_path
         assert Ledger.calls == [0]
 
 
+@pytest.mark.slow
 async def test_replay_that_is_short_beside_the_state_is_not_followed_by_a_snapshot(
     tmp_path: Path,
 ) -> None:
@@ -221,6 +222,7 @@ async def test_replay_that_is_short_beside_the_state_is_not_followed_by_a_snapsh
         assert group._running.activity.counters.snapshots_taken == 1
 
 
+@pytest.mark.slow
 async def test_rebuild_from_older_snapshot_finds_the_verdicts_again(tmp_path: Path) -> None:
     async with running(tmp_path, Ledger()) as group:
         await group.snapshot()
@@ -250,6 +252,7 @@ async def test_result_that_precedes_a_failure_in_its_chunk_is_visible_to_a_weak_
         await fails(second)
 
 
+@pytest.mark.slow
 async def test_retry_with_the_key_of_a_failed_command_fails_alike_even_with_fixed_code(
     tmp_path: Path,
 ) -> None:
@@ -283,6 +286,7 @@ async def test_restart_with_code_that_cannot_decode_a_failed_command_skips_it(
         assert await group.query(Ledger.all()) == [1]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("order", [(1, 0), (0, 1, 0)], ids=["undecided", "verdict ahead"])
 async def test_backup_between_a_command_and_its_verdict_restores_without_the_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: tuple[int, ...]
@@ -354,7 +358,7 @@ async def three(
     return sorted(members, key=lambda each: not each[2].is_leader)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [0, 1], ids=["leader", "follower"])
 async def test_graceful_restart_under_failing_commands_halts_nothing(
     world: World, restarted: int
@@ -384,6 +388,7 @@ async def test_exception_on_one_replica_stops_only_that_replica(world: World, br
     await close_all(groups)
 
 
+@pytest.mark.slow
 async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_named(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -400,7 +405,7 @@ async def test_member_that_applied_and_went_silent_blocks_the_verdict_and_is_nam
     await close_all([leader, other, silent])
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("backlog", [0, 100])
 async def test_rejoined_replica_skips_command_voided_after_its_removal(
     world: World, backlog: int

@@ -47,6 +47,7 @@ async def test_oversized_command_is_refused_at_call(world: World) -> None:
             group.execute(Map.Insert("k", "v" * MAX_ENTRY_SIZE))
 
 
+@pytest.mark.slow
 async def test_mutation_after_call_does_not_reach_log(world: World) -> None:
     """This holds even for the last command of a long batch, which is validated later."""
     node = await world.node()
@@ -99,6 +100,7 @@ class TypedCounter(Counter):
         return 0
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("machine", "good", "wrong", "reason"),
     [

@@ -58,6 +58,7 @@ async def snapshot_all(groups: list[AnyGroup]) -> int:
     return int(index)
 
 
+@pytest.mark.slow
 async def test_members_out_of_phase_compare_at_one_index_under_load(
     form: Form, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -79,6 +80,7 @@ async def test_members_out_of_phase_compare_at_one_index_under_load(
     assert "differ" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_point_inside_batch_is_captured_exactly(
     form: Form, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -72,6 +72,7 @@ async def add(group: AnyGroup, count: int) -> None:
         await group.execute_many([BLOCK] * 4)
 
 
+@pytest.mark.slow
 async def test_single_node_writes_several_times_its_map(tmp_path: Path) -> None:
     """The store is smaller than the policy's limits, so no snapshot would become due."""
     async with running(tmp_path, Tally(), small_map(tmp_path)) as group:
@@ -82,6 +83,7 @@ async def test_single_node_writes_several_times_its_map(tmp_path: Path) -> None:
         assert machine.count == 244
 
 
+@pytest.mark.slow
 async def test_recorded_snapshot_is_used_before_new_one_is_taken(tmp_path: Path) -> None:
     async with running(tmp_path, Tally(), small_map(tmp_path)) as group:
         await add(group, 40)
@@ -93,6 +95,7 @@ async def test_recorded_snapshot_is_used_before_new_one_is_taken(tmp_path: Path)
         assert files(tmp_path) == before
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("enabled", [False, True], ids=["snapshots disabled", "prune refused"])
 async def test_node_that_cannot_free_space_goes_offline(
     tmp_path: Path, enabled: bool, monkeypatch: pytest.MonkeyPatch

@@ -21,6 +21,7 @@ from tests.storage.support import open_disk
 from tests.waiting import until
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spoil", [corrupt, pytest.param(Path.unlink, marks=pytest.mark.slow)])
 async def test_lost_snapshot_is_replaced_from_peer(members: Members, spoil: Any) -> None:
     """The second time, the replacement has the same name as the lost file."""

@@ -38,6 +38,7 @@ async def cause_of_end(group: AnyGroup) -> BaseException | None:
     return ended.value.__cause__
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("padding", [0, 60])
 async def test_restart_restores_newest_snapshot_and_replays_the_rest(
     tmp_path: Path, padding: int, caplog: pytest.LogCaptureFixture
@@ -50,6 +51,7 @@ async def test_restart_restores_newest_snapshot_and_replays_the_rest(
     assert "restored the snapshot at index" in caplog.text
 
 
+@pytest.mark.slow
 async def test_snapshot_of_restored_replica_keeps_cluster_facts(tmp_path: Path) -> None:
     """The configuration, the bootstrap and the first command are all in pruned entries."""
     seen: list[Any] = []
@@ -104,6 +106,7 @@ async def test_older_snapshot_without_its_log_is_not_restored(tmp_path: Path) ->
     assert files(tmp_path) == [old]
 
 
+@pytest.mark.slow
 async def test_changed_snapshot_url_stops_with_remedy_and_can_be_undone(tmp_path: Path) -> None:
     await fill(tmp_path, 2)
     async with running(tmp_path, online=False, url=f"file://{tmp_path}/other") as group:
@@ -169,6 +172,7 @@ async def test_machine_without_snapshots_stops_on_pruned_log(tmp_path: Path) -> 
     assert "NoSnapshots does not support snapshots" in str(cause)
 
 
+@pytest.mark.slow
 async def test_queries_and_online_wait_for_restore(tmp_path: Path) -> None:
     await fill(tmp_path, 1)
     machine = Probe()
@@ -205,6 +209,7 @@ class Point(msgspec.Struct):
     path: tuple[int, ...]
 
 
+@pytest.mark.slow
 async def test_retry_after_restore_returns_cached_result_with_its_type(tmp_path: Path) -> None:
     first, second = (Map.Insert("a", Point(n, (n,))) for n in (1, 2))
     async with running(tmp_path, Map(str, Point), keep=1) as group:

@@ -124,6 +124,7 @@ async def test_machine_continues_without_reset_restore_or_replay(
     assert machine.calls == ["apply"]
 
 
+@pytest.mark.slow
 async def test_machine_that_lost_its_last_writes_gets_only_those_commands(tmp_path: Path) -> None:
     stale = await count(tmp_path, Durable(), 3, 2)
     await count(tmp_path, stale.restarted(), 4)
@@ -131,7 +132,7 @@ async def test_machine_that_lost_its_last_writes_gets_only_those_commands(tmp_pa
     assert stale.calls == ["apply"] * 4
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("keep", [1, 2], ids=["pruned", "unpruned"])
 async def test_machine_behind_the_snapshot_is_restored(tmp_path: Path, keep: int) -> None:
     stale = await count(tmp_path, Durable(), 2)
@@ -140,6 +141,7 @@ async def test_machine_behind_the_snapshot_is_restored(tmp_path: Path, keep: int
     assert stale.calls == ["restore", "apply"]
 
 
+@pytest.mark.slow
 async def test_machine_is_not_restored_from_a_snapshot_that_adds_no_command(tmp_path: Path) -> None:
     machine = await count(tmp_path, Durable(), 2)
     async with running(tmp_path, machine) as group:
@@ -151,6 +153,7 @@ async def test_machine_is_not_restored_from_a_snapshot_that_adds_no_command(tmp_
     assert machine.calls == []
 
 
+@pytest.mark.slow
 async def test_machine_without_an_id_after_an_interrupted_restore_is_rebuilt(
     tmp_path: Path,
 ) -> None:
@@ -160,6 +163,7 @@ async def test_machine_without_an_id_after_an_interrupted_restore_is_rebuilt(
     assert halfway.calls == ["reset", "restore", "apply"]
 
 
+@pytest.mark.slow
 async def test_machine_is_rebuilt_if_the_snapshot_with_the_sessions_is_corrupt(
     tmp_path: Path,
 ) -> None:
@@ -169,6 +173,7 @@ async def test_machine_is_rebuilt_if_the_snapshot_with_the_sessions_is_corrupt(
     assert machine.calls == ["restore", *["apply"] * 3]
 
 
+@pytest.mark.slow
 async def test_machine_ahead_of_the_log_is_refused_and_untouched(tmp_path: Path) -> None:
     node, backup = tmp_path / "node", tmp_path / "backup"
     machine = await count(node, Durable(), 2)
@@ -179,7 +184,7 @@ async def test_machine_ahead_of_the_log_is_refused_and_untouched(tmp_path: Path)
     assert await value_after_start(node, machine) == 5
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", [(3,), (5,), (5, 0)], ids=["equal", "longer", "snapshot"])
 async def test_machine_of_another_cluster_with_equal_term_and_index_is_refused(
     tmp_path: Path, steps: tuple[int, ...]
@@ -208,6 +213,7 @@ async def test_machine_whose_command_is_in_a_corrupt_tail_is_not_refused(
     assert machine.calls[0] == "reset"
 
 
+@pytest.mark.slow
 async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replayed(
     tmp_path: Path,
 ) -> None:
@@ -226,6 +232,7 @@ async def test_resumed_replica_has_the_sessions_and_metadata_of_one_that_replaye
     assert machine.calls == []
 
 
+@pytest.mark.slow
 async def test_resumed_replica_has_no_session_of_an_earlier_cluster(tmp_path: Path) -> None:
     machine = Durable()
     async with running(tmp_path, machine) as group:
@@ -237,6 +244,7 @@ async def test_resumed_replica_has_no_session_of_an_earlier_cluster(tmp_path: Pa
     assert machine.calls == []
 
 
+@pytest.mark.slow
 async def test_machine_that_missed_the_start_of_a_cluster_is_restored(tmp_path: Path) -> None:
     stale = await count(tmp_path, Durable(), 1, 0)
     force_new_cluster(tmp_path)
@@ -245,6 +253,7 @@ async def test_machine_that_missed_the_start_of_a_cluster_is_restored(tmp_path: 
     assert stale.calls == ["restore"]
 
 
+@pytest.mark.slow
 async def test_resumed_replica_rebuilds_the_snapshot_metadata(tmp_path: Path) -> None:
     machine = Durable()
     async with running(tmp_path, machine) as group:
@@ -256,6 +265,7 @@ async def test_resumed_replica_rebuilds_the_snapshot_metadata(tmp_path: Path) ->
     assert msgspec.structs.replace(after, time_ms=before.time_ms) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_call", ["reset", "restore"])
 async def test_unacknowledged_session_result_is_computed_by_a_replay(
     tmp_path: Path, first_call: str

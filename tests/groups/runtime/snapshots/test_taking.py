@@ -92,6 +92,7 @@ async def test_no_snapshot_is_due_if_state_outweighs_log_or_policy_is_disabled(
         assert (await group.inspect()).snapshot == first
 
 
+@pytest.mark.slow
 async def test_snapshot_holds_state_at_its_index_while_commands_continue(tmp_path: Path) -> None:
     machine = Probe()
     machine.in_snapshot = gate = Gate()
@@ -107,6 +108,7 @@ async def test_snapshot_holds_state_at_its_index_while_commands_continue(tmp_pat
         assert (await group.query(VALUE), machine.applied) == (6, 5)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("culprit", ["machine", "disk"])
 async def test_failed_snapshot_prunes_nothing_and_is_retried(
     tmp_path: Path, culprit: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
@@ -127,6 +129,7 @@ async def test_failed_snapshot_prunes_nothing_and_is_retried(
         await until(lambda: (view := group._running.view) is not None and view.pruned_index > 0)
 
 
+@pytest.mark.slow
 async def test_leftovers_are_deleted_although_every_snapshot_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,6 +212,7 @@ async def test_failed_write_of_record_keeps_snapshot_that_log_names(
         assert await group.query(VALUE) == 15
 
 
+@pytest.mark.slow
 async def test_pinned_snapshot_holds_back_pruning_and_deletion(tmp_path: Path) -> None:
     async with running(tmp_path, keep=1) as group:
         first = await group.snapshot()
@@ -220,6 +224,7 @@ async def test_pinned_snapshot_holds_back_pruning_and_deletion(tmp_path: Path) -
         await until(lambda: inventory.pruned_index == second.index and len(files(tmp_path)) == 1)
 
 
+@pytest.mark.slow
 async def test_leave_deletes_snapshots(tmp_path: Path) -> None:
     assert await fill(tmp_path, 2)
     async with running(tmp_path) as group:
@@ -227,6 +232,7 @@ async def test_leave_deletes_snapshots(tmp_path: Path) -> None:
     assert files(tmp_path) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leaves", [False, True])
 async def test_log_deletes_its_own_snapshots_but_never_those_of_another_cluster(
     tmp_path: Path, leaves: bool, caplog: pytest.LogCaptureFixture

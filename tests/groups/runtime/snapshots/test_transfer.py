@@ -29,6 +29,7 @@ async def stalled_newcomer(members: Members) -> Member:
     return new
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("durable", [True, False])
 async def test_new_member_catches_up_with_snapshot(
     members: Members, caplog: pytest.LogCaptureFixture, *, durable: bool
@@ -90,6 +91,7 @@ async def test_download_reports_progress_and_resumes_after_broken_link(members: 
     await until(lambda: leader.pruned_index > index and len(leader.files) == 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_silent", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_download_continues_from_peer_with_same_file(
     members: Members, monkeypatch: pytest.MonkeyPatch, *, is_silent: bool
@@ -129,6 +131,7 @@ async def test_download_is_cancelled_if_new_leader_has_the_entries(members: Memb
     await until(lambda: not leader.transfers.uploader.uploads and not new.files)
 
 
+@pytest.mark.slow
 async def test_member_catches_up_with_one_snapshot_under_steady_writes(members: Members) -> None:
     """The leader takes several snapshots in the time that it needs to send one."""
     (leader,) = await members.form(1, rate=2 * len(BALLAST))
@@ -174,6 +177,7 @@ def truncate(file: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "spoil",
     [corrupt, *(pytest.param(each, marks=pytest.mark.slow) for each in (truncate, Path.unlink))],

@@ -30,6 +30,7 @@ class Shares(Machine, name="shares"):
         return self.parts[who]
 
 
+@pytest.mark.slow
 async def test_refused_state_keeps_the_log_and_is_reported_until_it_is_gone(tmp_path: Path) -> None:
     async with Network("test", data_dir=tmp_path) as network, join(network, Shares()) as group:
         await group.execute(Shares.give("secret name", True))

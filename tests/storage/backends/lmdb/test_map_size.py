@@ -56,6 +56,7 @@ def assert_map_grows(store: Store) -> None:
     assert max(sizes) >= 12 * 2 * 50 * 4_000
 
 
+@pytest.mark.slow
 def test_map_grows_while_store_is_open(growing: Store) -> None:
     assert_map_grows(growing)
 
@@ -114,6 +115,7 @@ def test_full_map_refuses_writes_until_max_map_size_is_raised(tmp_path: Path) ->
         log.append(entries(50, log.last_id, size=4_000))
 
 
+@pytest.mark.slow
 def test_small_commits_seldom_extend_the_file(tmp_path: Path) -> None:
     written, sizes = entries(200, size=8000), set[int]()
     with closing(open_map(tmp_path, "")) as store:

@@ -88,6 +88,7 @@ def test_open_refuses_corrupt_transaction_id_or_page_size(data: Path) -> None:
             assert data.read_bytes() == corrupted
 
 
+@pytest.mark.slow
 def test_corrupt_last_page_number_does_not_inflate_the_file(data: Path) -> None:
     content = data.read_bytes()
     for corrupted in flips(content, newest(content), LAST_PAGE):

@@ -95,6 +95,7 @@ def test_manifest_record_of_unknown_type_is_refused_before_rocksdb_opens(
             examine_storage(url)
 
 
+@pytest.mark.slow
 def test_wal_record_of_unknown_type_is_refused_before_rocksdb_opens(tmp_path: Path) -> None:
     place = killed_store(tmp_path / "store")
     [path] = [log for log in place.glob("*.log") if log.stat().st_size]

@@ -62,7 +62,7 @@ def erase(log: Path, first: int, last: int) -> None:
         file.write(bytes(last - first))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("writing", [5, 200])
 @pytest.mark.parametrize("missing", ["the first", "one inside", "all but the first", "all"])
 def test_open_truncates_last_write_with_missing_pages(
@@ -126,6 +126,7 @@ def test_open_refuses_missing_page_before_later_batches(tmp_path: Path) -> None:
         open_storage(f"rocksdb://{tmp_path / 'store'}", peer=PEER)
 
 
+@pytest.mark.slow
 def test_open_fails_in_child_forked_from_process_that_used_rocksdb(tmp_path: Path) -> None:
     """RocksDB would wait forever for background threads that do not survive a fork."""
     script = (

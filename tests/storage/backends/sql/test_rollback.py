@@ -26,6 +26,8 @@ pytest.importorskip("sqlalchemy")
 
 from tests.storage.backends.sql.servers import ServerUnderTest
 
+pytestmark = pytest.mark.slow
+
 #: The tables of a store, in the order in which they are restored.
 TABLES = ("rows", "meta", "stores")
 
@@ -109,7 +111,6 @@ def node(subject: ServerUnderTest, tmp_path: Path) -> Node:
     return Node(subject, tmp_path)
 
 
-@pytest.mark.slow_variants
 def test_lost_entries_are_refused_on_every_open(node: Node) -> None:
     for _ in range(3):
         node.append()
@@ -120,7 +121,6 @@ def test_lost_entries_are_refused_on_every_open(node: Node) -> None:
     assert node.last(with_watermark=False) == 2  # undetectable without the watermark
 
 
-@pytest.mark.slow
 def test_loss_is_detected_after_the_open_that_created_the_store(node: Node) -> None:
     """The first open created the store, so it had no watermark to compare with."""
     assert node.append() == 1
@@ -129,7 +129,6 @@ def test_loss_is_detected_after_the_open_that_created_the_store(node: Node) -> N
         node.last()
 
 
-@pytest.mark.slow
 def test_restored_server_is_refused_on_every_open(node: Node) -> None:
     """The store was written three times after the backup."""
     node.append()
@@ -145,7 +144,6 @@ def test_restored_server_is_refused_on_every_open(node: Node) -> None:
     assert node.append() == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", [0, 1])
 def test_current_server_is_accepted_after_a_stale_one_was_refused(
     node: Node, meanwhile: int
@@ -166,7 +164,6 @@ def test_current_server_is_accepted_after_a_stale_one_was_refused(
     assert node.append() == 4 + meanwhile
 
 
-@pytest.mark.slow
 def test_lost_vote_is_detected(node: Node) -> None:
     """The vote is lost within one epoch, so neither the epoch nor the log's length reveals it."""
     node.append()
@@ -181,7 +178,6 @@ def test_lost_vote_is_detected(node: Node) -> None:
         node.last()
 
 
-@pytest.mark.slow
 def test_emptied_server_is_refused(node: Node) -> None:
     node.append()
     node.append()
@@ -192,7 +188,6 @@ def test_emptied_server_is_refused(node: Node) -> None:
         node.last()
 
 
-@pytest.mark.slow
 def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
     node.append()
     node.execute("DELETE FROM mosaik_meta WHERE log BETWEEN :low AND :high")
@@ -201,7 +196,6 @@ def test_store_without_metadata_is_refused_on_every_open(node: Node) -> None:
             node.last()
 
 
-@pytest.mark.slow
 def test_truncation_by_another_writer_is_not_reported_as_loss(node: Node) -> None:
     """The other writer is a tool, or the same node on another machine."""
     for _ in range(3):
@@ -216,7 +210,6 @@ def test_truncation_by_another_writer_is_not_reported_as_loss(node: Node) -> Non
         node.last()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("with_watermark", [True, False])
 def test_read_only_open_does_not_hide_lost_entries(node: Node, with_watermark: bool) -> None:
     for _ in range(3):
@@ -228,7 +221,6 @@ def test_read_only_open_does_not_hide_lost_entries(node: Node, with_watermark: b
             node.last()
 
 
-@pytest.mark.slow
 def test_read_only_opens_do_not_make_a_restored_server_look_current(node: Node) -> None:
     node.append()
     node.back_up()
@@ -240,7 +232,6 @@ def test_read_only_opens_do_not_make_a_restored_server_look_current(node: Node) 
         node.last()
 
 
-@pytest.mark.slow
 def test_interrupted_open_does_not_hide_lost_entries(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,7 +252,6 @@ def test_interrupted_open_does_not_hide_lost_entries(
         node.last()
 
 
-@pytest.mark.slow
 def test_earlier_watermark_still_applies_after_crash_before_flush(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -278,7 +268,6 @@ def test_earlier_watermark_still_applies_after_crash_before_flush(
         node.last()
 
 
-@pytest.mark.slow
 def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
     for _ in range(3):
         node.append()
@@ -288,13 +277,11 @@ def test_own_truncation_is_not_reported_as_loss(node: Node) -> None:
     assert node.last() == 1
 
 
-@pytest.mark.slow
 def test_no_watermark_is_written_without_a_data_directory(node: Node) -> None:
     node.append(with_watermark=False)
     assert not list(node.place.iterdir())
 
 
-@pytest.mark.slow
 def test_loss_is_detected_under_another_url_of_the_server(node: Node) -> None:
     """For example, a lagging standby has taken over, or the port was added to the URL."""
     for _ in range(3):
@@ -306,7 +293,6 @@ def test_loss_is_detected_under_another_url_of_the_server(node: Node) -> None:
             node.last()
 
 
-@pytest.mark.slow
 def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> None:
     """The standby was written under its own URL, and the old primary lacks those writes.
 
@@ -332,7 +318,6 @@ def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> N
         node.last()
 
 
-@pytest.mark.slow
 def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> None:
     """The tool has no access to the watermark, which is kept in case the old store comes back."""
     groups = [identity(name, peer=PEER) for name in ("one", "two")]
@@ -360,7 +345,6 @@ def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> N
             node.last()
 
 
-@pytest.mark.slow
 def test_new_store_on_an_emptied_server_is_accepted(node: Node) -> None:
     """This is what `mosaik log restore` produces."""
     for _ in range(3):
@@ -373,7 +357,6 @@ def test_new_store_on_an_emptied_server_is_accepted(node: Node) -> None:
     assert node.last() == 1
 
 
-@pytest.mark.slow
 def test_corrupt_watermark_is_not_replaced_by_an_older_one(node: Node) -> None:
     node.append()
     [old] = node.place.glob("*.watermark")
@@ -387,7 +370,6 @@ def test_corrupt_watermark_is_not_replaced_by_an_older_one(node: Node) -> None:
         node.last()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("known", "kept"), [(3, 5), (9, 9)])
 def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     tmp_path: Path, known: int, kept: int
@@ -406,7 +388,6 @@ def test_archiving_a_watermark_keeps_the_one_with_the_highest_epoch(
     assert found.header.write_epoch == kept
 
 
-@pytest.mark.slow
 def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> None:
     """The expected file belongs to another store, as after inspecting a copy, and a third file is torn."""
     for _ in range(3):
@@ -427,7 +408,6 @@ def test_watermark_is_found_by_store_id_rather_than_file_name(node: Node) -> Non
     assert b"x" * 16 in [each.header.store for each in stores if each is not None]
 
 
-@pytest.mark.slow
 def test_address_distinguishes_servers_by_socket_and_defaults_file() -> None:
     addresses = {
         mariadb.address(StorageURL.parse(f"mariadb:///app?store=x{more}"))
@@ -436,7 +416,6 @@ def test_address_distinguishes_servers_by_socket_and_defaults_file() -> None:
     assert len(addresses) == 4
 
 
-@pytest.mark.slow
 def test_address_distinguishes_store_names_that_look_like_credentials() -> None:
     addresses = {
         mariadb.address(StorageURL.parse(f"mariadb://me:s3cret@host/app?store=raft%40{name}"))

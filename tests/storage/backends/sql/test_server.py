@@ -55,6 +55,7 @@ def test_server_backend_passes_rule(rule: Rule, subject: ServerUnderTest) -> Non
 # -- one writer -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_write_with_superseded_epoch_fails_and_writes_nothing(
     subject: ServerUnderTest, url: str
 ) -> None:
@@ -75,6 +76,7 @@ def test_write_with_superseded_epoch_fails_and_writes_nothing(
     store.close()
 
 
+@pytest.mark.slow_variants
 def test_planted_bug_without_epoch_check_writes_despite_superseded_epoch(
     subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,6 +94,7 @@ def test_planted_bug_without_epoch_check_writes_despite_superseded_epoch(
     store.close()
 
 
+@pytest.mark.slow
 def test_epoch_fences_first_writer_even_without_the_lock(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -113,6 +116,7 @@ def test_epoch_fences_first_writer_even_without_the_lock(
     first.close()
 
 
+@pytest.mark.slow
 def test_nodes_with_the_same_url_get_separate_stores(subject: ServerUnderTest) -> None:
     mine, theirs = open_storage(subject.base, peer=PEER), open_storage(subject.base, peer=OTHER)
     mine.log(identity(peer=PEER)).append(entries(3))
@@ -124,7 +128,7 @@ def test_nodes_with_the_same_url_get_separate_stores(subject: ServerUnderTest) -
     theirs.close()
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_open_existing_requires_the_name_of_an_existing_store(
     subject: ServerUnderTest, url: str
 ) -> None:
@@ -156,6 +160,7 @@ def kill_session(subject: ServerUnderTest, store: Any) -> None:
         subject.execute(f"KILL {number}")
 
 
+@pytest.mark.slow
 def test_write_after_lost_session_poisons_store_and_writes_nothing(
     subject: ServerUnderTest, url: str
 ) -> None:
@@ -171,6 +176,7 @@ def test_write_after_lost_session_poisons_store_and_writes_nothing(
     store.close()
 
 
+@pytest.mark.slow
 def test_lost_commit_response_poisons_store_although_commit_succeeded(
     subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -197,6 +203,7 @@ def test_lost_commit_response_poisons_store_although_commit_succeeded(
     store.close()
 
 
+@pytest.mark.slow_variants
 def test_driver_error_does_not_leak_entry_data(
     subject: ServerUnderTest, url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -218,6 +225,7 @@ def test_driver_error_does_not_leak_entry_data(
     assert "[parameters:" not in trace
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("gone", [False, True], ids=["refused", "session lost"])
 def test_full_disk_is_retryable_unless_the_session_is_lost(
     subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch, gone: bool
@@ -276,6 +284,7 @@ def test_url_without_database_is_refused(scheme: str) -> None:
         open_storage(scheme, peer=PEER)
 
 
+@pytest.mark.slow
 def test_open_refuses_newer_schema(subject: ServerUnderTest, url: str) -> None:
     open_storage(url, peer=PEER).close()
     [(now,)] = subject.execute("SELECT version_num FROM mosaik_version")
@@ -287,7 +296,7 @@ def test_open_refuses_newer_schema(subject: ServerUnderTest, url: str) -> None:
         subject.execute("UPDATE mosaik_version SET version_num = :now", now=now)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_open_migrates_older_schema(
     subject: ServerUnderTest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -315,6 +324,7 @@ def test_read_after_lost_session_fails_instead_of_reconnecting(
     store.close()
 
 
+@pytest.mark.slow
 def test_store_with_silently_lost_session_is_reopened_rather_than_shared(
     subject: ServerUnderTest, url: str
 ) -> None:
@@ -330,6 +340,7 @@ def test_store_with_silently_lost_session_is_reopened_rather_than_shared(
     idle.close()
 
 
+@pytest.mark.slow_variants
 def test_check_poisons_store_with_superseded_epoch(
     subject: ServerUnderTest, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -344,6 +355,7 @@ def test_check_poisons_store_with_superseded_epoch(
     handle.close()
 
 
+@pytest.mark.slow_variants
 def test_long_range_is_read_in_bounded_pages(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A range is never fetched whole: the segments' lengths are fetched first."""
     monkeypatch.setattr(sql_server, "_MAX_SEGMENTS_PER_READ", 4)

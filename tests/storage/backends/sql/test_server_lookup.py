@@ -32,6 +32,7 @@ def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_pa
     return chosen
 
 
+@pytest.mark.slow_variants
 def test_missing_server_skips_the_test_with_the_reason(
     kind: Kind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -41,6 +42,7 @@ def test_missing_server_skips_the_test_with_the_reason(
     assert f"{kind.name}: {kind.variable} is not set; {kind.name} is not inst" in str(skipped.value)
 
 
+@pytest.mark.slow
 def test_missing_server_fails_the_test_if_required(
     kind: Kind, monkeypatch: pytest.MonkeyPatch
 ) -> None:

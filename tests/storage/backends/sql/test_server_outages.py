@@ -28,6 +28,7 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lifecycle, "_MAX_BACKOFF", 0.01)
 
 
+@pytest.mark.slow
 async def test_start_waits_for_server_that_is_down(
     subject: ServerUnderTest, tmp_path: Path
 ) -> None:

@@ -12,7 +12,7 @@ from tests.cli.log.test_rebind import StoppedNode
 from tests.storage.backends.sql.servers import ServerUnderTest
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_rebind_finds_the_store_without_a_store_option(
     subject: ServerUnderTest, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

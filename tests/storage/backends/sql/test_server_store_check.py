@@ -15,6 +15,8 @@ pytest.importorskip("sqlalchemy")
 
 from tests.storage.backends.sql.servers import ServerUnderTest
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def own(subject: ServerUnderTest) -> Iterator[ServerUnderTest]:
@@ -24,7 +26,6 @@ def own(subject: ServerUnderTest) -> Iterator[ServerUnderTest]:
     made.drop()
 
 
-@pytest.mark.slow_variants
 def test_dropped_tables_are_refused_until_the_printed_reset(
     own: ServerUnderTest, tmp_path: Path
 ) -> None:
@@ -39,14 +40,12 @@ def test_dropped_tables_are_refused_until_the_printed_reset(
     assert add(tmp_path, own.base) == 1
 
 
-@pytest.mark.slow
 def test_dropped_schema_or_database_is_refused(own: ServerUnderTest, tmp_path: Path) -> None:
     add(tmp_path, own.base)
     own.drop()
     assert "does not exist" in refusal(tmp_path, own.base).found
 
 
-@pytest.mark.slow
 def test_changed_store_name_is_refused_until_the_printed_copy(
     own: ServerUnderTest, tmp_path: Path
 ) -> None:
@@ -57,7 +56,6 @@ def test_changed_store_name_is_refused_until_the_printed_copy(
     assert add(tmp_path, f"{own.base}&store=renamed") == 2
 
 
-@pytest.mark.slow
 def test_directory_without_manifest_remembers_its_server(
     own: ServerUnderTest, tmp_path: Path
 ) -> None:

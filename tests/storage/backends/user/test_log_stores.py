@@ -48,6 +48,7 @@ def append(where: str | Storage[Any], count: int) -> int:
         return log.last_id.index
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("scheme", ["sqlite", "lmdb", "rocksdb"])
 def test_class_and_url_open_the_same_store(scheme: str, tmp_path: Path) -> None:
     path = tmp_path / "a b?" / "raft"
@@ -58,6 +59,7 @@ def test_class_and_url_open_the_same_store(scheme: str, tmp_path: Path) -> None:
     assert append(store, 2) == 6
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("scheme", CLASSES)
 def test_methods_behave_like_a_dictionary(scheme: str, tmp_path: Path) -> None:
     store, rng = make(scheme, tmp_path / "raft"), random.Random(1)
