@@ -70,6 +70,7 @@ class HeldDirectory:
     def _open(self) -> None:
         self._descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self._finalizer = weakref.finalize(self, os.close, self._descriptor)
+        _held_directories.add(self)
 
     def restore(self) -> None:
         """Create the directory again if it was deleted. Raise `OSError` if it was moved or unmounted."""
@@ -84,3 +85,15 @@ class HeldDirectory:
 
     def close(self) -> None:
         self._finalizer()
+
+
+_held_directories: weakref.WeakSet[HeldDirectory] = weakref.WeakSet()
+
+
+def _close_in_child() -> None:
+    """A forked child must not keep the parent's volume busy."""
+    for directory in list(_held_directories):
+        directory.close()
+
+
+os.register_at_fork(after_in_child=_close_in_child)
