@@ -72,6 +72,7 @@ def test_longer_period_keeps_live_keys_and_revives_no_expired_one() -> None:
         assert cluster.finish(add(cluster, node, 1, idempotency_key="live")).result == 101
         assert cluster.finish(add(cluster, node, 1, idempotency_key="99")).result == 102
         cluster.restart(node)
+        cluster.finish(start(cluster, node, lambda it: it.when().online()))
         assert [value(cluster, each) for each in cluster.nodes] == [102] * 3
 
 
