@@ -195,7 +195,7 @@ def marks(data: bytes) -> None:
         mark.write_header(mark.header._replace(clean=True))
         mark.acknowledge(log, newest)
         mark.flush()
-        reopened = watermark.Watermark.open(mark._path)
+        reopened = watermark.Watermark.open(mark.path)
         assert reopened is not None
         reopened.close()
         assert reopened.header == mark.header

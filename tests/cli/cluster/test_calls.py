@@ -51,7 +51,7 @@ class Withdrawal(Deposit):
 
 @attrs.frozen
 class Line:
-    _sku: str = attrs.field(converter=str.upper)
+    _sku: str = attrs.field(converter=str.upper)  # type: ignore[misc]
     count: int = attrs.field(validator=attrs.validators.gt(0))
     payment: Deposit | Withdrawal
 
