@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from mosaik import GroupTerminated
 from mosaik.errors import SnapshotUnavailable, UnexpectedStore
 from mosaik.storage import open_storage
+from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.open import StoreLock
 from tests.groups.runtime.snapshots.harness import (
     ONE,
@@ -169,3 +172,16 @@ async def test_snapshot_that_cannot_be_taken_again_is_critical(tmp_path: Path) -
         assert "snapshot_missing" in await codes(group)
         store.before_put = lambda: None
     assert await stored_value(tmp_path) == 15
+
+
+def test_failed_rewrite_of_watermark_keeps_its_marks(tmp_path: Path) -> None:
+    with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
+        store.log(identity()).append(entries(1))
+    path = tmp_path / "sqlite.db.watermark"
+    before = path.read_bytes()
+    watermark = Watermark.open(path)
+    assert watermark is not None
+    failure = patch.object(Watermark, "flush", side_effect=OSError("no space"))
+    with closing(watermark), failure, pytest.raises(OSError, match="no space"):
+        watermark.rewrite()
+    assert path.read_bytes() == before

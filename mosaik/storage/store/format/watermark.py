@@ -269,11 +269,14 @@ class Watermark:
         self.header = header
 
     def rewrite(self) -> None:
-        """Replace the file at `path` with one that has all marks. Only `close` may follow."""
-        with closing(self.create(self.path, self.header)) as new:
+        """Replace the file at `path` with one that has all marks. Later flushes do not reach it."""
+        draft = self.path.with_name(f"{self.path.name}.draft")
+        with closing(self.create(draft, self.header)) as new:
             new._pending = self._marks | self._pending
             new._committed = self._committed
             new.flush()
+        draft.rename(self.path)
+        sync_directory(self.path.parent)
 
     def close(self) -> None:
         """Close the file and discard the pending marks. Calling this again does nothing."""
