@@ -24,6 +24,7 @@ import os
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from glob import escape
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Final, NamedTuple
@@ -218,7 +219,15 @@ class FileGuard:
 
     def _install(self, copy: Path) -> None:
         parent = copy.parent
-        if remains := self._engine_files(parent):
+        remains = self._engine_files(parent)
+        if self._place is not None and self._place.path != parent:
+            # The directory is shared, and `app.db` beside the store `app` may be the application's.
+            others = {*parent.glob(f"{escape(self._place.path.name)}.*")} - {
+                *self._seen,
+                *self.lost,
+            }
+            remains = [each for each in remains if each not in others]
+        if remains:
             aside = copy.with_suffix(".replaced")
             aside.mkdir(0o700)
             _move(remains, aside)

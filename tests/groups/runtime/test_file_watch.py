@@ -185,3 +185,12 @@ def test_failed_rewrite_of_watermark_keeps_its_marks(tmp_path: Path) -> None:
     with closing(watermark), failure, pytest.raises(OSError, match="no space"):
         watermark.rewrite()
     assert path.read_bytes() == before
+
+
+def test_rescue_leaves_file_with_similar_name_in_place(tmp_path: Path) -> None:
+    (tmp_path / "app.db").write_text("the application's")
+    with open_storage(f"sqlite://{tmp_path}/app", peer=PEER) as store:
+        store.shared.guard_files()
+        (tmp_path / "app").unlink()
+    assert (tmp_path / "app").exists()
+    assert (tmp_path / "app.db").exists()
