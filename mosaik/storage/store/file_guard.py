@@ -130,7 +130,7 @@ class FileGuard:
         finally:
             try:
                 close_engine(engine)
-            except StorageError:
+            except Exception:  # A driver may raise anything, and the copy replaces its files.
                 if copy is None:
                     raise
             finally:

@@ -194,3 +194,31 @@ def test_rescue_leaves_file_with_similar_name_in_place(tmp_path: Path) -> None:
         (tmp_path / "app").unlink()
     assert (tmp_path / "app").exists()
     assert (tmp_path / "app.db").exists()
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_store_that_is_swapped_for_its_copy_leaves_both_intact(
+    tmp_path: Path, backend: str
+) -> None:
+    require(backend)
+    with open_storage(backend, peer=PEER, data_dir=tmp_path / "data") as store:
+        store.log(identity()).append(entries(1))
+        store.shared.guard_files()
+        (tmp_path / "data").rename(tmp_path / "moved")
+        shutil.copytree(tmp_path / "moved", tmp_path / "data")
+        with pytest.raises(UnexpectedStore, match="moved or unmounted"):
+            store.shared.check()
+    for name in ("moved", "data"):
+        with open_storage(backend, peer=PEER, data_dir=tmp_path / name) as store:
+            assert store.log(identity()).last_id.index == 1
+
+
+def test_rescue_installs_copy_although_the_driver_fails_to_close(tmp_path: Path) -> None:
+    with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
+        store.log(identity()).append(entries(1))
+        store.shared.guard_files()
+        (tmp_path / "sqlite.db").unlink()
+        engine = store.shared.catalog.engine
+        vars(engine)["_saved_copy"].restore = fail(RuntimeError("the last step of closing"))
+    with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
+        assert store.log(identity()).last_id.index == 1

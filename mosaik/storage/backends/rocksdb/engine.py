@@ -35,7 +35,7 @@ import re
 import resource
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 from threading import Lock, Thread
@@ -44,6 +44,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from mosaik._util.file_lock import EngineLock
+from mosaik._util.fs import stat_if_exists
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -175,6 +176,7 @@ class RocksdbEngine:
             undo.callback(self._lock.release)
             undo.callback(self._db.close)
             self._lock.take_over(path / "LOCK", 0, 0)
+            self._directory = path.stat()
             self._check_format()
             self._settings = self._read_settings()
             undo.pop_all()
@@ -396,6 +398,12 @@ class RocksdbEngine:
         with self._translate_errors(), ExitStack() as held:
             held.callback(self._lock.release)
             try:
+                found = stat_if_exists(self._path)
+                if found is None or not os.path.samestat(found, self._directory):
+                    # RocksDB writes and deletes by path. A flush would corrupt this store, which
+                    # was moved, and the one that has taken its place. Cancelled, it only raises.
+                    self._db.cancel_all_background(True)
+                    held.enter_context(suppress(Exception))
                 self._reclaimer.wait()
                 # Leave no write-ahead log to replay, so that the next open is fast.
                 self._db.flush(True)
