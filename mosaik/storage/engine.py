@@ -242,7 +242,8 @@ class SavesCopy(Protocol):
 class ListsFiles(Protocol):
     """The extra members of an `Engine` that can still be read after its files were deleted or replaced.
 
-    A running node checks those files every second, and copies the engine if one is lost.
+    A running node checks those files every second, and copies the engine if one is lost. `Engine.commit`
+    may raise `FileNotFoundError` only if it has written nothing.
     """
 
     def files(self) -> dict[Path, bool]:

@@ -96,6 +96,8 @@ class FileWatch:
 
     def _on_timer(self) -> None:
         self._schedule()
+        if self._opened is not None and not self.recent_loss:
+            self._report(self._opened.store.lost_files)  # Its rescue may be waiting for space.
         if self._opened is not None and not self._checks:
             self._start_check(self._opened)
 

@@ -13,7 +13,8 @@ Writes and syncs to a deleted file succeed, and its data is gone once it is clos
 | The directory was moved or unmounted. | Nothing is written, because a second store would diverge from it. |
 
 In every case the store is poisoned, so it is used again only after the usual checks of an open. The rescue
-deletes nothing. It completes the copy before it moves a file, and moves none without the store's lock.
+deletes nothing. It completes the copy before it moves a file, and moves none without the store's lock. While
+a transient error prevents the copy, the engine stays open, and the store refuses writes as if it were full.
 
 Only an engine that implements `ListsFiles` is rescued. Any other may replace its own files at any time, so it
 counts as lost only when it has none left.
@@ -21,6 +22,7 @@ counts as lost only when it has none left.
 
 import logging
 import os
+import shutil
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -37,6 +39,7 @@ from mosaik.storage.engine import Change, Engine, ListsFiles
 from mosaik.storage.store.fork_safety import close_engine, register_engine
 from mosaik.storage.store.format.segments import all_segments
 from mosaik.storage.store.format.watermark import Watermark
+from mosaik.storage.transient import is_transient
 
 _logger = logging.getLogger(__name__)
 
@@ -53,6 +56,7 @@ class FileGuard:
 
     Attributes:
         lost: The files that `check` found missing, replaced or overwritten.
+        obstacle: Why `try_rescue` last returned False, or empty. Nothing may be written if it is set.
     """
 
     def __init__(
@@ -78,6 +82,9 @@ class FileGuard:
         self._earlier: Change | None = None
         self._is_overwritten = False
         self._failure = ""
+        self._is_rescue_over = False
+        self._copy: Path | None = None
+        self.obstacle = ""
         self.lost: list[Path] = []
 
     def start(self) -> None:
@@ -120,11 +127,32 @@ class FileGuard:
             found=found,
         )
 
+    def try_rescue(self) -> bool:
+        """Save what is `lost`. Return False to be called again, and True if `close_engine` must follow."""
+        with self._noting_failure():
+            try:
+                self._copy = self._save()
+            except Exception as error:  # A driver may raise anything.
+                if not (is_transient(error) or may_be_shortage(error)):
+                    raise
+                obstacle = f"{self.lost[0]} is lost, and cannot be written again yet: {error}"
+                if not self.obstacle:
+                    _logger.error("%s. Do not stop the node", obstacle)  # noqa: TRY400 - has the cause
+                self.obstacle = obstacle
+                return False
+        self._is_rescue_over = True
+        return True
+
+    def must_outlast(self, error: BaseException) -> bool:
+        """Return True if a commit wrote nothing because files are lost, and the rescue has to wait."""
+        wrote_nothing = self._lister is not None and isinstance(error, FileNotFoundError)
+        return wrote_nothing and not self.check() and not self.try_rescue()
+
     def close_engine(self, engine: Engine) -> None:
         """Close the engine, or its wrapper, and save what only this process still holds."""
-        copy = None
+        copy = self._copy
         try:
-            if not self.check():
+            if not (self._is_rescue_over or self.check()):
                 with self._noting_failure():
                     copy = self._save()
         finally:
@@ -206,8 +234,15 @@ class FileGuard:
         if self._lister is None or place.connect is None:
             raise StorageError("this backend cannot be copied while it is open")
         copy = Path(mkdtemp(".rescued", "mosaik-", parent))
-        sync_directory(parent)
-        target = register_engine(place.connect(copy / place.path.relative_to(parent)))
+        try:
+            sync_directory(parent)
+            self._copy_to(register_engine(place.connect(copy / place.path.relative_to(parent))))
+        except BaseException:  # A partial copy would take the space of the next one.
+            shutil.rmtree(copy, ignore_errors=True)
+            raise
+        return copy
+
+    def _copy_to(self, target: Engine) -> None:
         try:
             for log in self._engine.logs():
                 for segments in all_segments(partial(self._engine.segments, log)):
@@ -215,7 +250,6 @@ class FileGuard:
                 target.commit([Change(log=log, meta=self._engine.meta(log))])
         finally:
             close_engine(target)
-        return copy
 
     def _install(self, copy: Path) -> None:
         parent = copy.parent

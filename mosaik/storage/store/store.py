@@ -298,7 +298,11 @@ class EngineStore:
         """Confirm that this process still has the store and its files, and poison the store if not."""
         with self._lock, self.translate_errors():
             engine = self._require_usable()
-            if self._guard is not None and not self._guard.check(engine):
+            if (
+                self._guard is not None
+                and not self._guard.check(engine)
+                and self._guard.try_rescue()
+            ):
                 self._mark_poisoned(self._guard.error())
                 raise self._poisoned_error()
             if self.sync_failure.restore():
@@ -641,11 +645,16 @@ class EngineStore:
 
     def transact(self, engine: Engine, changes: list[Change]) -> None:
         """Commit changes as one transaction. Any failure but `StorageFull` poisons the store."""
+        guard = self._guard
+        if guard is not None and guard.obstacle:
+            raise StorageFull(guard.obstacle, url=self.url)
         try:
             engine.commit(changes)
         except StorageFull:
             raise
         except BaseException as error:  # The outcome of an interrupted commit is unknown, too.
+            if guard is not None and guard.must_outlast(error):
+                raise StorageFull(guard.obstacle, url=self.url) from error
             if not isinstance(error, StorageLocked):
                 self.sync_failure.record(error)
             self._mark_poisoned(error)
@@ -656,8 +665,8 @@ class EngineStore:
             raise
         if self._watermark is not None:
             self._watermark.record_commit()
-        if self._guard is not None:
-            self._guard.on_commit(changes)
+        if guard is not None:
+            guard.on_commit(changes)
 
     def acknowledge(self, group: bytes, mark: Mark) -> None:
         """Set a log's mark in memory. The next flush writes it."""

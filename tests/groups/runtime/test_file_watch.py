@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import shutil
 from collections.abc import Callable
 from contextlib import closing
@@ -12,10 +14,13 @@ from unittest.mock import patch
 import pytest
 
 from mosaik import GroupTerminated
-from mosaik.errors import SnapshotUnavailable, UnexpectedStore
+from mosaik.errors import SnapshotUnavailable, StorageFull, UnexpectedStore
 from mosaik.storage import open_storage
+from mosaik.storage.engine import Change
+from mosaik.storage.store import file_guard
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.open import StoreLock
+from mosaik.storage.store.store import EngineStore
 from tests.groups.runtime.snapshots.harness import (
     ONE,
     VALUE,
@@ -28,6 +33,7 @@ from tests.groups.runtime.snapshots.harness import (
 )
 from tests.storage.stores import encrypted_stores, require
 from tests.storage.support import PEER, entries, identity
+from tests.waiting import until
 
 slow = pytest.mark.slow
 BACKENDS = ["sqlite", pytest.param("lmdb", marks=slow), pytest.param("rocksdb", marks=slow)]
@@ -222,3 +228,35 @@ def test_rescue_installs_copy_although_the_driver_fails_to_close(tmp_path: Path)
         vars(engine)["_saved_copy"].restore = fail(RuntimeError("the last step of closing"))
     with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
         assert store.log(identity()).last_id.index == 1
+
+
+@slow
+@pytest.mark.parametrize("backend", BACKENDS)
+@pytest.mark.parametrize(("code", "is_busy"), [(errno.ENOSPC, True), (errno.EMFILE, False)])
+async def test_rescue_outlasts_transient_error_and_acknowledges_nothing_meanwhile(
+    tmp_path: Path, backend: str, code: int, is_busy: bool
+) -> None:
+    require(backend)
+    data = tmp_path / "data"
+    error = OSError(code, os.strerror(code))
+    async with running(data, storage=backend, keep=1) as group:
+        await count_to_15(group)
+        with patch.object(file_guard, "all_segments", side_effect=error) as copying:
+            shutil.rmtree(data)
+            if is_busy:  # A large write looks for free space, and so notices before the check does.
+                store = group._running.store
+                assert isinstance(store, EngineStore)
+                large = Change(log=bytes(32), segments=[(1, bytes(2 << 20))])
+                with store.exclusive() as engine, pytest.raises(StorageFull):
+                    store.transact(engine, [large])
+            await until(lambda: copying.call_count > 1, 30)
+            await reported(group, "files_lost")
+            command = asyncio.ensure_future(group.execute(ONE, idempotency_key="once"))
+            await asyncio.sleep(1)
+            assert not command.done() or command.exception()
+        await asyncio.gather(command, return_exceptions=True)
+        await until(lambda: group._running.activity.counters.store_failures > 0, 30)
+        await group.when().online()
+        await group.execute(ONE, idempotency_key="once")
+    assert not list(data.rglob("*.rescued"))
+    assert await stored_value(data, backend) == 16
