@@ -354,6 +354,7 @@ class RunningGroup:
             if self._delete_log:
                 # Stop first, or the driver would write to the deleted log.
                 self._driver.stop(self.terminated)
+                self.files.detach()
                 await opened.delete()
                 self._log_deleted = True
                 await self._delete_snapshots()

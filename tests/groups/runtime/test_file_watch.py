@@ -260,3 +260,19 @@ async def test_rescue_outlasts_transient_error_and_acknowledges_nothing_meanwhil
         await group.execute(ONE, idempotency_key="once")
     assert not list(data.rglob("*.rescued"))
     assert await stored_value(data, backend) == 16
+
+
+@slow
+async def test_snapshots_that_a_removed_member_deletes_are_not_checked(tmp_path: Path) -> None:
+    store = FlakyStore(tmp_path / "snapshots")
+    async with running(tmp_path, store=store) as group:
+        await count_to_15(group)
+        with patch.object(group._running.snapshots, "find_lost", return_value=[]) as find_lost:
+
+            async def delete_slowly(_: str) -> None:
+                find_lost.reset_mock()
+                await asyncio.sleep(3)
+
+            with patch.object(store, "delete", delete_slowly):
+                await group._running.delete()
+        find_lost.assert_not_called()
