@@ -27,9 +27,10 @@ from mosaik import (
 )
 from mosaik.admin.restore import restore_store
 from mosaik.coordination import watch
-from mosaik.groups.bonds.wire import Clearance, ClearanceRequest
+from mosaik.groups.bonds.wire import Clearance, ClearanceRequest, Release
 from mosaik.groups.runtime import backup
 from mosaik.groups.runtime.machine.failures.judge import Judge
+from mosaik.groups.runtime.machine.failures.replica import Failures
 from mosaik.groups.runtime.machine.failures.rule import Evidence, blockers
 from mosaik.primitives.membership import Member, Replica, Role
 from mosaik.storage.backup import check_backup
@@ -154,6 +155,19 @@ def test_first_clearance_assumes_that_entries_of_earlier_terms_were_applied(join
     view.configuration.find.return_value = Member(A, Role.LEARNER, joined=joined)
     judge.grant(view)
     assert [each.ceiling for each in granted] == [19]
+
+
+async def test_release_after_exception_covers_earlier_commands_of_its_chunk() -> None:
+    """Commands 11 to 14 have succeeded here, so the leader must not void one of them."""
+    port = Mock(settings=fast())
+    port.activity.log_fields.return_value = None
+    failures = Failures(port, Ledger(), Mock(applied=10))
+    bond = failures._bond = Mock()
+    request = failures._request = ClearanceRequest(bytes(16), 3, A)
+    failures.on_message(bond, Clearance(request, horizon=20, ceiling=0))
+    assert failures.on_raised(ApplyError("raised", index=15))
+    failures.release()
+    bond.send.assert_called_once_with(Release(request, ceiling=14))
 
 
 def test_rule_waits_for_majority_although_no_other_voter_has_tried() -> None:
