@@ -7,14 +7,14 @@ import errno
 import os
 import shutil
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
 from mosaik import GroupTerminated
-from mosaik.errors import SnapshotUnavailable, StorageFull, UnexpectedStore
+from mosaik.errors import SnapshotUnavailable, StorageFull, StorageLost, UnexpectedStore
 from mosaik.storage import open_storage
 from mosaik.storage.engine import Change
 from mosaik.storage.store import file_guard
@@ -276,3 +276,15 @@ async def test_snapshots_that_a_removed_member_deletes_are_not_checked(tmp_path:
             with patch.object(store, "delete", delete_slowly):
                 await group._running.delete()
         find_lost.assert_not_called()
+
+
+@slow
+def test_rocksdb_lists_lost_directory_without_a_file_descriptor(tmp_path: Path) -> None:
+    require("rocksdb")
+    with open_storage("rocksdb", peer=PEER, data_dir=tmp_path) as store:
+        store.shared.guard_files()
+        shutil.rmtree(tmp_path / "rocksdb")
+        error = OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+        with patch.object(Path, "read_bytes", side_effect=error), suppress(StorageLost):
+            store.shared.check()
+        assert store.shared.lost_files

@@ -368,6 +368,8 @@ class RocksdbEngine:
         self._saved_copy.discard()
 
     def files(self) -> dict[Path, bool]:
+        if not (lock := self._path / "LOCK").exists():
+            return {lock: True}  # The rest fails in a process that is out of file descriptors.
         # A write-ahead log is deleted only after a newer one was created.
         logs = [int(each.stem) for each in self._path.glob("*.log") if each.stem.isdecimal()]
         self._newest_wal = max([self._newest_wal, *logs])
