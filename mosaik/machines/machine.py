@@ -61,6 +61,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     __definition: ClassVar[Definition]
     __context: ApplyContext | None = None
     __is_querying = False
+    __has_shared = False
     __query_context: Callable[[], ApplyContext] | None = None
     __events: Emitter
     __timers: Schedule
@@ -98,7 +99,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
             )
         self = super().__new__(cls)
-        vars(self).update(_Machine__events=Emitter(), _Machine__timers=Schedule())
+        vars(self).update(
+            _Machine__events=Emitter(), _Machine__timers=Schedule(), _Machine__has_shared=False
+        )
         self.__definition.state.reset(vars(self))
         return self
 
@@ -106,7 +109,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         """Take no arguments. A subclass may take its settings."""
 
     def __getstate__(self) -> dict[str, Any]:
-        derived = [f"_Machine__{it}" for it in ("context", "is_querying", "query_context")]
+        derived = [
+            f"_Machine__{it}" for it in ("context", "is_querying", "query_context", "has_shared")
+        ]
         return {name: value for name, value in vars(self).items() if name not in derived}
 
     if not TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
@@ -251,6 +256,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def _mosaik_internals(self) -> Internals:
         definition = self.__definition
+        cls = type(self)
+        is_standard = cls.snapshot is Machine.snapshot and cls.state_digest is Machine.state_digest
         return Internals(
             definition.required_version,
             definition.schema,
@@ -261,6 +268,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             schedule=self.__timers,
             state_layout=definition.state.layout,
             is_event_chunk=is_event_chunk,
+            value_chunks=self.__value_chunks if is_standard else None,
+            has_shared=lambda: is_standard and self.__has_shared,
             set_query_context=partial(vars(self).__setitem__, "_Machine__query_context"),
         )
 
@@ -324,7 +333,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the declared state, and return its chunks. An override may append further chunks."""
-        chunks = self.__definition.state.snapshot(vars(self), lambda: self.__is_querying)
+        on_shared = partial(vars(self).__setitem__, "_Machine__has_shared", True)
+        chunks = self.__definition.state.snapshot(vars(self), lambda: self.__is_querying, on_shared)
+        return chain(self.__timers.snapshot(), self.__events.snapshot(), chunks)
+
+    def __value_chunks(self) -> Iterable[bytes]:
+        chunks = self.__definition.state.value_chunks(vars(self), lambda: self.__is_querying)
         return chain(self.__timers.snapshot(), self.__events.snapshot(), chunks)
 
     def restore(self, chunks: Iterable[bytes]) -> None:

@@ -150,6 +150,9 @@ class Internals(NamedTuple):
         state_layout: Describes what the bytes of a snapshot depend on, besides the state and the
             version. Members compare their digests only if it is equal.
         is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
+        value_chunks: Replaces `snapshot` where the chunks are only hashed. They do not depend on
+            which objects are shared.
+        has_shared: Returns True once the bytes of a snapshot have depended on that.
     """
 
     required_version: Callable[[Any], int]
@@ -165,6 +168,8 @@ class Internals(NamedTuple):
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
     state_layout: Callable[[], str] = str
     is_event_chunk: Callable[[bytes], bool] = lambda _: False
+    value_chunks: Callable[[], Iterable[bytes]] | None = None
+    has_shared: Callable[[], bool] = bool
 
 
 @lru_cache(maxsize=256)

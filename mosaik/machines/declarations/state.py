@@ -32,6 +32,7 @@ from mosaik.machines.values.capture import Capture
 from mosaik.machines.values.classes import Classes, is_immutable
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.guarded import GUARDED, guard
+from mosaik.machines.values.hashing import hash_value
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 from mosaik.primitives.encoding.annotations import bare_type, class_in
@@ -131,11 +132,25 @@ class DeclaredState:
                 while len(each) > size:
                     each.popitem()
 
-    def snapshot(self, values: dict[str, Any], is_reading: Callable[[], bool]) -> Iterator[bytes]:
+    def snapshot(
+        self, values: dict[str, Any], is_reading: Callable[[], bool], on_shared: Callable[[], None]
+    ) -> Iterator[bytes]:
         """Capture the state now, and return an iterator over its chunks.
 
         The iterator raises `CodecError`, with the path of the value, if the state cannot be saved.
+        Before it ends, it calls `on_shared` if an object is in two places.
         """
+        return self._write(*self._capture(values, is_reading), on_shared)
+
+    def value_chunks(
+        self, values: dict[str, Any], is_reading: Callable[[], bool]
+    ) -> Iterator[bytes]:
+        """Capture the state now, and return chunks whose concatenation depends only on its values."""
+        return self._hash(*self._capture(values, is_reading))
+
+    def _capture(
+        self, values: dict[str, Any], is_reading: Callable[[], bool]
+    ) -> tuple[dict[str, Any], Capture]:
         self.guard_large_dicts(values)  # for a dict that no command assigned
         capture, roots = Capture(is_reading), {name: values[name] for name in self.attributes}
         for name, value in roots.items():
@@ -143,9 +158,24 @@ class DeclaredState:
             if is_flat or name in self.guardable:
                 capture.add_container(value, is_flat=is_flat)
         capture.preserve(roots.values())
-        return self._write(roots, capture)
+        return roots, capture
 
-    def _write(self, roots: dict[str, Any], capture: Capture) -> Iterator[bytes]:
+    def _hash(self, roots: dict[str, Any], capture: Capture) -> Iterator[bytes]:
+        classes = self._classes
+        with closing(capture):
+            yield b""  # The first chunk is taken on the event loop.
+            for name, each in self.attributes.items():
+                with closing(Writer(classes, capture, omits=False)) as writer:
+                    own = yield from hash_value(classes, writer.tokens(roots[name], each.where))
+                default = yield from hash_value(
+                    classes, Writer(classes, omits=False).tokens(each.default)
+                )
+                if own != default:
+                    yield name.encode() + _END + own
+
+    def _write(
+        self, roots: dict[str, Any], capture: Capture, on_shared: Callable[[], None]
+    ) -> Iterator[bytes]:
         with closing(capture), closing(Writer(self._classes, capture)) as writer:
             unchanged = {
                 name: objects
@@ -163,6 +193,8 @@ class DeclaredState:
                 ):
                     yield name.encode() + _END
                     yield from writer.chunks(roots[name], self.attributes[name].where)
+            if writer.has_shared:
+                on_shared()
         yield _END
 
     def restore(self, values: dict[str, Any], chunks: Iterable[bytes]) -> None:

@@ -14,7 +14,7 @@ A chunk is a MessagePack array of tokens, and may end anywhere in a value. Neith
 step handles more than a few thousand tokens, so a thread that runs them never stalls the event loop.
 
 Equal states give equal chunks in every process, because the items of a set are sorted. A hash of the
-chunks is therefore a digest of the live state.
+chunks is therefore a digest of the live state, including which objects are shared. `hashing` ignores that.
 
 A field that is marked with `Since` is left out while it has its default, so that older code can read
 the stream. The reader gives a field that the writer did not mention its default.
@@ -127,10 +127,13 @@ def flat_shape(cls: Any) -> Shape | None:
 class Writer:
     """The writer of one stream. Objects may be shared between the values that it writes.
 
-    It reads mutable objects through `capture`, or else as they are.
+    It reads mutable objects through `capture`, or else as they are. Without `omits`, it writes every
+    `Since` field. `has_shared` becomes True when it meets an object for the second time.
     """
 
-    def __init__(self, classes: Classes, capture: Capture | None = None) -> None:
+    def __init__(
+        self, classes: Classes, capture: Capture | None = None, *, omits: bool = True
+    ) -> None:
         self._classes = classes
         self._capture = capture or Capture()
         self._is_captured = capture is not None
@@ -138,7 +141,8 @@ class Writer:
         #: The number of each mutable object, by `id`. One dict would stall every thread as it grows.
         self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
         self._count = 0
-        self._omits = True
+        self._omits = omits
+        self.has_shared = False
 
     def chunks(self, value: Any, path: str = "value") -> Iterator[bytes]:
         """Write a value. It raises as `tokens` does."""
@@ -198,6 +202,7 @@ class Writer:
                 raise UnsupportedValue("it is also the unused value of a field with Since; copy it")
             if number < self._count:
                 tokens.append((number,))
+                self.has_shared = True
                 return None
             self._count += 1
         names, parts = self._capture.split(value, shape)
@@ -242,15 +247,16 @@ class Writer:
             return None
         if shape and shape.is_unordered and len(self._capture.split(value, shape)[1]) != len(other):
             return None  # This saves sorting a large set.
-        writer, plain = Writer(self._classes, self._capture), Writer(self._classes)
         # Omitting would compare again, without end if such a field leads back to its record.
-        writer._omits = plain._omits = False
+        writer = Writer(self._classes, self._capture, omits=False)
+        plain = Writer(self._classes, omits=False)
         pairs = zip_longest(writer.chunks(value), plain.chunks(other))
         try:
             if not all(eq(*pair) for pair in pairs):
                 return None
         except UnsupportedValue:  # Writing the value reports this with the whole path.
             return None
+        self.has_shared |= writer.has_shared
         return {each for numbers in writer._numbers.values() for each in numbers}
 
     def has_written(self, objects: Iterable[int]) -> bool:

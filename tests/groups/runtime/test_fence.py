@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import make_dataclass
+from dataclasses import dataclass, make_dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -361,4 +361,39 @@ async def test_upgrade_that_extends_emitted_record_fences_no_member(cluster: Clu
     await asyncio.sleep(2)
     assert not any(map(is_fenced, groups.values()))
     vars(machine_of(groups[0]))["count"] = 5
+    await until(lambda: is_fenced(groups[0]))
+
+
+@dataclass(frozen=True)
+class Plan:
+    features: list[str]
+
+
+FREE = Plan(["mail"])
+
+
+class Accounts(Machine, name="accounts"):
+    plans: dict[int, Plan] = {}
+
+    @command
+    def sign_up(self, account: int) -> None:
+        self.plans[account] = FREE
+
+
+@pytest.mark.slow
+async def test_restored_member_with_stored_constant_is_fenced_only_for_other_values(
+    cluster: Cluster,
+) -> None:
+    await cluster.form(Accounts(), Accounts(), Accounts())
+    groups = cluster.groups
+    await groups[0].execute(Accounts.sign_up(1))
+    await groups[0].snapshot()
+    await cluster.stop(0)
+    await (await cluster.start(0, Accounts())).when().online()
+    await groups[0].execute(Accounts.sign_up(2))
+    await asyncio.sleep(2)
+    await asyncio.gather(*(it.snapshot() for it in groups.values()))
+    await asyncio.sleep(2)
+    assert not any(map(is_fenced, groups.values()))
+    machine_of(groups[0]).plans[1] = Plan(["other"])
     await until(lambda: is_fenced(groups[0]))

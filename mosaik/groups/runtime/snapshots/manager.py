@@ -335,7 +335,13 @@ class SnapshotManager:
     async def _hash(self) -> None:
         last, started_at = self._applier.last_id, self._loop.time()
         try:
-            capture = contents.Capture(self._machine, [], self.digests.hasher, self._port.isolation)
+            capture = contents.Capture(
+                self._machine,
+                [],
+                self.digests.hasher,
+                self._port.isolation,
+                self.digests.value_chunks,
+            )
             with closing(capture):
                 async for _ in capture.chunks():
                     pass
@@ -343,7 +349,7 @@ class SnapshotManager:
             log.warning("%s: the state cannot be compared: %s", self._name, error)
         else:
             if capture.digest is not None:
-                self.digests.publish(last, capture.digest)
+                self.digests.publish(last, capture.digest, is_check=True)
         self.digests.pause_checks(self._loop.time() - started_at)
 
     def _needs_restore(self, view: View) -> bool:
