@@ -70,6 +70,7 @@ class HeldDirectory:
     def _open(self) -> None:
         self._descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self._finalizer = weakref.finalize(self, os.close, self._descriptor)
+        self._finalizer.atexit = False  # A node may be closed later in the exit.
         _held_directories.add(self)
 
     def restore(self) -> None:
