@@ -28,7 +28,7 @@ from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
 from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import ApplyContext, Map
 from mosaik.primitives.session_header import SessionHeader
-from tests.simulation import Property, Scenario
+from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug
 
 __all__: list[str] = []
@@ -139,7 +139,18 @@ def failure_does_not_cancel_later_commands(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(InFlight, name, without_rejecting_queue(method))
 
 
-@bug(Property.ACKNOWLEDGED, seeds=20, faults={"connection reset": 3.0}, clients=8)
+@bug(
+    Property.ACKNOWLEDGED,
+    seeds=10,
+    scenario=Scenario(
+        joiners=0,
+        clients=8,
+        think_seconds=0.05,
+        seconds=10.0,
+        faults={"connection reset": 0.3},
+        network=NetworkQuality(delay_seconds=(0.04, 0.08)),
+    ),
+)
 def forwarded_command_is_resent_after_disconnect(patch: pytest.MonkeyPatch) -> None:
     """A broken link is treated as a graceful shutdown, so a command is applied twice."""
     patch.setattr(InFlight, "on_disconnected", InFlight.on_goodbye)

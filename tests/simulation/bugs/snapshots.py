@@ -19,6 +19,7 @@ from mosaik.machines.values.capture import Capture
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
+from mosaik.storage.snapshots.stalls import StallWatch
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 from tests.simulation.scenario import NetworkQuality
@@ -88,6 +89,7 @@ def log_is_pruned_before_snapshot_is_durable(patch: pytest.MonkeyPatch) -> None:
     ) -> SnapshotRef:
         buffer = copy.copy(archive)
         buffer.store = MemorySnapshotStore()
+        buffer.watch = StallWatch(buffer.store)
         ref = await write(buffer, last_included, metadata, chunks)
         asyncio.get_running_loop().create_task(archive.store.put(ref.name, buffer.read_raw(ref)))
         return ref

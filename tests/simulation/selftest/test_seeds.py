@@ -10,6 +10,7 @@ import pytest
 from mosaik.testing.linearizability import Vacuous
 from tests.simulation import (
     FAULTS,
+    Scenario,
     SeedResult,
     Simulation,
     Summary,
@@ -30,6 +31,8 @@ from tests.simulation.seeds import MIN_SEEDS
 from tests.simulation.selftest.vacuity import LeaderTrackingSimulation, busier
 
 PARTS, SEEDS = 2, 50
+#: It needs four healthy voters, so it takes effect in only 3% of the seeds, and a part can miss it.
+RARE_FAULT = "corrupt config change"
 QUORUM_LOSS_SEEDS = 12
 UPGRADE_SEEDS = 4
 #: The minimum fraction of seeds whose unmodified scenario gives a history that is not vacuous. The soak
@@ -77,7 +80,16 @@ def test_correct_code_passes_all_seeds(
     assert summary.counts["non-vacuous histories"] >= MIN_NON_VACUOUS * SEEDS
     # A fault that never takes effect tests nothing.
     faults = [*(f"fault: {name}" for name in FAULTS), "scattered corruption", "dead voters removed"]
+    faults.remove(f"fault: {RARE_FAULT}")
     assert [name for name in faults if not summary.counts[name]] == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_correct_code_passes_seeds_until_the_rare_fault_takes_effect() -> None:
+    scenario = Scenario(nodes=4, joiners=0, min_faults=0, faults={RARE_FAULT: 4.0})
+    runs = (Simulation(seed, scenario).run() for seed in range(SEEDS))
+    assert any(run.ledger.counts[f"fault: {RARE_FAULT}"] for run in runs)
 
 
 @pytest.mark.slow
