@@ -67,6 +67,7 @@ from mosaik.storage.backends.rocksdb.preflight import (
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
+from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size
 
 T = TypeVar("T")
@@ -141,7 +142,7 @@ def classify(error: Exception, url: str) -> StorageError | None:
             f"another program has the database open: {message}", url=url, is_transient=True
         )
     if message.startswith(("IO error: ", "Invalid argument: ", "Not implemented: ")):
-        return StorageUnavailable(f"RocksDB: {message}", url=url)
+        return unavailable(f"RocksDB: {message}", url)
     return None
 
 
