@@ -15,6 +15,8 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, Final
 
+#: Seconds after which an unlimited wait lets pending signal handlers run.
+_SIGNAL_CHECK_INTERVAL: Final = 1.0
 #: The loggers that a client's event loop writes to. A filter does not apply to a logger's children.
 _LOGGERS: Final = ("asyncio", "mosaik.client", "mosaik.tickets", "mosaik.transport")
 
@@ -86,7 +88,12 @@ class Latch:
 
     def block(self, timeout: float | None = None) -> None:
         """Stop the calling thread with all its greenlets, for at most ``timeout`` seconds."""
-        self._lock.acquire(timeout=-1 if timeout is None else timeout)
+        if timeout is not None:
+            self._lock.acquire(timeout=timeout)
+            return
+        # A signal that arrives just before the wait does not end it. Its handler runs between two.
+        while not self._lock.acquire(timeout=_SIGNAL_CHECK_INTERVAL):
+            pass
 
     def wait(self, timeout: float | None = None) -> None:
         """Like `block`, but let other greenlets run."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import _thread
+import asyncio
 import signal
 import threading
 import time
@@ -281,3 +283,19 @@ def test_run_reaches_streams_and_loses_nothing_in_a_timeout(network: Network) ->
         network.run(lambda _: consumer.recv(), timeout=0.01)
     network.run(lambda _: producer.send(1))
     assert assert_type(network.run(lambda _: consumer.recv(), timeout=20), int) == 1
+
+
+@pytest.mark.slow
+def test_ctrl_c_that_interrupts_no_system_call_still_ends_the_wait(network: Network) -> None:
+    """That happens to a signal that arrives just before the wait begins."""
+    outlasted = threading.Event()
+
+    async def interrupt_and_wait(_: object) -> None:
+        await asyncio.sleep(0.1)  # No event shows that the caller waits.
+        _thread.interrupt_main()
+        await asyncio.sleep(10)
+        outlasted.set()
+
+    with interrupted():
+        network.run(interrupt_and_wait)
+    assert not outlasted.is_set()
