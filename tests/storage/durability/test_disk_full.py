@@ -158,6 +158,6 @@ def test_unwritable_part_of_a_store_gets_a_remedy_that_works(pattern: str, tmp_p
         path.chmod(0o500)
     with pytest.raises(StorageUnavailable, match="make it writable"):
         open_storage(backend, peer=PEER, data_dir=tmp_path)
-    for path in paths:
+    for path in filter(Path.exists, paths):  # The attempt may have deleted an obsolete one.
         path.chmod(0o700)
     open_storage(backend, peer=PEER, data_dir=tmp_path).close()
