@@ -504,11 +504,15 @@ class PermissionDenied(Rejected):
 
 
 class CommandFailed(Rejected):
-    """The state machine raised an unexpected exception. The command had no effect.
+    """A command of a `Machine` raised an unexpected exception or exceeded a limit. It had no effect.
 
-    The message has the exception's type and text, and the members log its traceback. The group
-    continues. The same command fails again until the state or the machine's code changes.
+    The message has the exception's type and text, and the leader logs its traceback. The group
+    continues.
     """
+
+
+class TimeLimitExceeded(CommandFailed):
+    """A command or query of a `Machine` took more than a quarter of the election timeout."""
 
 
 class OutOfRange(Rejected, IndexError):

@@ -1,0 +1,1 @@
+"""Running the code of a `Machine`: from rows, a command and its context to effects."""

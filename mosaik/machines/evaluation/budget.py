@@ -1,0 +1,66 @@
+"""The limit on the time for which a command or a query may hold the event loop.
+
+It counts the thread's CPU time, so a busy or paused host fails no command. Full garbage collections are left
+out, because their length depends on the rest of the process.
+"""
+
+import gc
+import threading
+import time
+from math import inf
+from typing import Final
+
+from mosaik.errors import TimeLimitExceeded
+
+#: The least limit, in seconds. The first call of a method may have to import a module.
+_MIN_SECONDS: Final = 0.1
+
+
+class _Collections(threading.local):
+    """The CPU seconds that a thread has spent in full garbage collections."""
+
+    seconds = 0.0
+
+
+_collections: Final = _Collections()
+
+
+def _count_collection(phase: str, info: dict[str, int]) -> None:
+    if info["generation"] == 2:
+        _collections.seconds += time.thread_time() if phase == "stop" else -time.thread_time()
+
+
+def _cpu_seconds() -> float:
+    return time.thread_time() - _collections.seconds
+
+
+class Budget:
+    """A quarter of the election timeout, counted from now. The default is no limit."""
+
+    def __init__(self, election_timeout: float = inf) -> None:
+        if _count_collection not in gc.callbacks:
+            gc.callbacks.append(_count_collection)
+        self._seconds: Final = max(election_timeout / 4, _MIN_SECONDS)
+        self._cpu_end: Final = _cpu_seconds() + self._seconds
+        #: Reading the CPU time is a system call. Before this time, the budget cannot have run out.
+        self._check_from = time.perf_counter() + self._seconds
+        self.is_exhausted = False
+
+    def exhaust(self) -> None:
+        """Make every later `check` raise. Safe in any thread."""
+        self.is_exhausted = True
+
+    def check(self) -> None:
+        """Raise `TimeLimitExceeded` if the time is up. Every later call then raises it too."""
+        if not self.is_exhausted:
+            if (now := time.perf_counter()) < self._check_from:
+                return
+            if (left := self._cpu_end - _cpu_seconds()) > 0:
+                self._check_from = now + left
+                return
+            self.is_exhausted = True
+        raise TimeLimitExceeded(
+            f"it ran for more than {self._seconds:g} s, which delays the heartbeats, and had no effect. "
+            "Do not wait or do I/O in it. Touch fewer rows per call, as with Table.range(limit=...), "
+            "or raise election_timeout, of which the limit is a quarter"
+        )

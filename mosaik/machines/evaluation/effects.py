@@ -1,0 +1,39 @@
+"""What a command of a `Machine` did, in the form in which the log holds it."""
+
+from enum import IntEnum
+from typing import Any, Final
+
+import msgspec
+
+#: The largest encoded command of a `Machine`. The rest of its entry is left for the effects.
+MAX_COMMAND_BYTES: Final = 4 << 20
+
+
+class Status(IntEnum):
+    """How a command ended. The numbers are part of the log format."""
+
+    SUCCEEDED = 0
+    REJECTED = 1
+    FAILED = 2
+    #: It needs a version that is not in force, and did not run. The result is the message in UTF-8.
+    TOO_NEW = 3
+
+
+class Effects(msgspec.Struct, array_like=True, gc=False):
+    """The outcome of a command and its changes. Decoding it needs no class of the application.
+
+    Attributes:
+        result: None or a number that MessagePack holds, as it is. Any other result, and a `Rejected`, as
+            `ResultCodec` encodes it.
+        changes: The changes of rows and timers, for `Rows.apply`.
+        events: The key and the encoded value of each emitted event.
+    """
+
+    status: Status
+    result: bytes | bool | int | float | None
+    changes: list[Any] = []
+    events: list[tuple[str, bytes]] = []
+
+
+encode_effects: Final = msgspec.msgpack.Encoder().encode
+decode_effects: Final = msgspec.msgpack.Decoder(Effects).decode
