@@ -25,6 +25,7 @@ from mosaik.errors import (
     QueryOffline,
     Rejected,
     StorageError,
+    TimeLimitExceeded,
     UnexpectedStore,
 )
 
@@ -53,6 +54,7 @@ __all__ = [
     "BatchRejected",
     "Client",
     "CommandFailed",
+    "TimeLimitExceeded",
     "ConfigError",
     "ConsensusConfig",
     "Consistency",

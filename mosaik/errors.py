@@ -45,6 +45,7 @@ MosaikError
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
 │   ├── PermissionDenied          the caller's credential is insufficient, expired or revoked
 │   ├── CommandFailed             the command raised an exception; it had no effect
+│   │   └── TimeLimitExceeded     the command or query took too long
 │   └── OutOfRange                a collection has no such index, or nothing to pop
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
@@ -66,6 +67,7 @@ __all__ = [
     "ClusterLost",
     "CodecError",
     "CommandFailed",
+    "TimeLimitExceeded",
     "Compacted",
     "ConfigError",
     "CorruptEntry",

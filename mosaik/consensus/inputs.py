@@ -60,7 +60,7 @@ class Received(msgspec.Struct, frozen=True, gc=False):
 
 
 class Submit(msgspec.Struct, frozen=True, gc=False):
-    """Commands, a machine version or a verdict to append in order. The result is `Accepted` or `Refused`.
+    """Commands or other entries to append in order. The result is `Accepted` or `Refused`.
 
     If `is_forwarded`, the caller is on another member, and waits until that learns of the commit.
     """

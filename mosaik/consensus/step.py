@@ -126,11 +126,6 @@ class Consensus:
         return self._core.me
 
     @property
-    def term_start(self) -> int:
-        """The index of the first unpruned entry of the log's last term."""
-        return self._core.log.term_start(self._core.log.last_index)
-
-    @property
     def unstable_bytes(self) -> int:
         """The size of the entries that only memory holds, because their write has not completed."""
         return self._core.log.unstable_bytes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
-from typing import Any, ClassVar, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
 from mosaik.machines.declarations.schedule import Schedule
@@ -187,9 +187,6 @@ class StateMachine(ABC, Generic[C, Q, R]):
     no I/O except to the machine's own state. All methods run on the event loop and must not block.
     """
 
-    stop_on_exception: ClassVar[bool] = False
-    """Set it to True if an exception in `apply` should stop the node instead of failing the command."""
-
     @property
     @abstractmethod
     def command_type(self) -> Any:
@@ -228,9 +225,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
         Raises:
             Rejected: To refuse the command. Raise it before changing any state. The caller receives
                 it, and the group continues.
-            Exception: Any other exception fails the command with `CommandFailed`, and its changes are
-                undone. It stops the group on this node with an `ApplyError` if the machine has no
-                snapshots, overrides `apply_batch` or `last_applied`, or sets `stop_on_exception`.
+            Exception: Any other exception stops the group on this node with an `ApplyError`. The log is
+                kept, and the command is applied again at the next start.
         """
 
     def apply_batch(self, commands: Sequence[tuple[C, ApplyContext]]) -> Sequence[R | Rejected]:

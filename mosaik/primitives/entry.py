@@ -63,7 +63,7 @@ class EntryKind(IntEnum):
         NOOP: An empty entry, such as the one that a new leader appends.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
         VERSION: Puts a version of the state machine in force; see `MachineRecord`.
-        VOID: Says that an earlier command raised an exception, and has no effect.
+        VOID: Written only by mosaik 0.9, to cancel an earlier command that raised an exception.
     """
 
     CONFIG = 1

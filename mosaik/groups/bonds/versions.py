@@ -33,5 +33,5 @@ class VersionRange(NamedTuple):
 
 #: The range of a peer that states none.
 FIRST: Final = VersionRange(1, 1)
-#: The range of this release. Versions 1 and 2 were never released.
-SUPPORTED: Final = VersionRange(4, 4)
+#: The range of this release. Versions 1, 2 and 4 were never released.
+SUPPORTED: Final = VersionRange(5, 5)

@@ -10,7 +10,6 @@ from mosaik.groups.bonds.versions import FIRST, VersionRange
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineVersion, Schema
-from mosaik.primitives.membership import Replica
 from mosaik.primitives.position import MAX_COUNT, Count
 
 #: The protocol name with which bonds are dialled. It stays the same across `versions`.
@@ -297,45 +296,6 @@ class StatusReply(_Message, frozen=True, tag=41):
     old_key_uses: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
 
 
-class ClearanceRequest(_Message, frozen=True, tag=31):
-    """A request to the leader for leave to apply entries; see `mosaik.groups.runtime.machine.failures`."""
-
-    cluster_id: _Id
-    term: Count
-    replica: Replica
-
-
-class Clearance(_Message, frozen=True, tag=32):
-    """Leave to apply entries once the verdicts up to ``horizon`` are known. None above ``ceiling`` was."""
-
-    request: ClearanceRequest
-    horizon: Count
-    ceiling: Count
-
-
-class Release(_Message, frozen=True, tag=33):
-    """The end of a clearance. The sender has never applied an entry above ``ceiling``."""
-
-    request: ClearanceRequest
-    ceiling: Count
-
-
-class Raised(_Message, frozen=True, tag=34):
-    """The report that the sender's first attempt at a command raised, under the clearance for ``request``."""
-
-    request: ClearanceRequest
-    index: Count
-
-
-class Passed(_Message, frozen=True, tag=35):
-    """The reply that the sender has applied the command, unless an entry up to ``horizon`` voids it."""
-
-    raised: Raised
-    horizon: Count
-
-
-FailureMessage = ClearanceRequest | Clearance | Release | Raised | Passed
-
 SnapshotMessage = (
     SnapshotRequest
     | SnapshotCredit
@@ -363,7 +323,6 @@ BondMessage = (
     | RepairResponse
     | Receiving
     | UpgradeRequest
-    | FailureMessage
     | SnapshotMessage
     | SnapshotPoint
     | StateDigest

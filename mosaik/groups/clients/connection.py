@@ -442,9 +442,6 @@ class ClientConnection:
 
     def _query(self, ids: list[int], payloads: list[bytes], min_index: int) -> None:
         applied = self._host.applier.applied
-        if self._host.is_rebuilding:  # A refusal would make the client pause its commands too.
-            self._start_barrier([(ids, payloads)])
-            return
         if applied < min_index or self._host.applier.is_suspended:
             reason = b"the member is rebuilding its state"
             self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))

@@ -17,7 +17,6 @@ import msgspec
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
-from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.state import FENCED
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backup import (
@@ -53,20 +52,6 @@ async def _wait_for_catch_up(running: RunningGroup) -> None:
         ) from None
 
 
-async def _wait_for_end(running: RunningGroup) -> int:
-    """Return the index at which a backup can end. Under a stream of failures, it is that of a snapshot."""
-    applier, manager = running.host.applier, running.snapshots
-    await _wait_for_catch_up(running)
-    wanted = applier.applied
-    while running.host.failures.lookahead.last_verdict > applier.applied:
-        valid = manager.inventory.valid if manager.inventory is not None else ()
-        if (newest := max(map(index_of, valid), default=0)) >= wanted:
-            return newest
-        manager.want(wanted)
-        await _wait_for_catch_up(running)
-    return applier.applied
-
-
 async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a backup of the committed log, or of the whole log if the cluster is lost."""
     _require_not_fenced(running)
@@ -75,7 +60,8 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     if running.view is not None and running.view.lost:  # No leader can confirm the commit index.
         committed = running.view.last_index
     else:
-        committed = await _wait_for_end(running)
+        await _wait_for_catch_up(running)
+        committed = running.host.applier.applied
     opened = running.opened
     if opened is None or running.view is None:
         raise running.store_unavailable()

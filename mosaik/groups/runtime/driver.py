@@ -63,7 +63,6 @@ from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.quiescence import Quiescence, has_quorum
 from mosaik.groups.bonds.wire import (
-    FailureMessage,
     Forward,
     ForwardAccepted,
     ForwardRefused,
@@ -173,7 +172,6 @@ class Driver:
         self._core_due = -inf  # Step at once; the step returns the next deadline.
         self._host.applier.attach(self._source)
         self._snapshots.poll()
-        self._host.failures.poll()
         port.wake()
 
     def detach(self) -> None:
@@ -221,7 +219,6 @@ class Driver:
         if self._settings[1] is not None:
             bond.reconfigure(self._port.settings)
         self._port.publisher.on_bonded(bond)
-        self._host.failures.on_bonded(bond)
         self._port.push(Bonded(bond.remote))
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
@@ -251,8 +248,6 @@ class Driver:
             self._repair_fetcher.on_message(bond, message)
         elif isinstance(message, SnapshotMessage):
             self._transfers.on_message(bond, message)
-        elif isinstance(message, FailureMessage):
-            self._host.failures.on_message(bond, message)
         elif isinstance(message, UpgradeRequest):
             self._host.activation.poll(is_requested=True)
         elif isinstance(message, SnapshotPoint | StateDigest):
@@ -293,7 +288,6 @@ class Driver:
         if keeps_house:
             host.activation.poll()
             self._snapshots.poll()
-            host.failures.poll()
             host.update_clock()
             self.fence.poll()
         view, apply_at = port.view, self._requests.apply_from(now) if port.has_requests else now
@@ -317,7 +311,7 @@ class Driver:
             port.turns.request_by(self._core_due)
 
     def _apply_limit(self, view: View) -> int:
-        return self._snapshots.digests.limit(self._host.failures.limit(view))
+        return self._snapshots.digests.limit(view.applicable_index)
 
     def _gathers(self, view: View, now: float) -> bool:
         """Return True if a follower should apply its few committed entries together with later ones.

@@ -3,9 +3,8 @@
 Theory of operation
 -------------------
 The member's log is as good as any other, so it keeps storing entries and voting. Only its state is in
-doubt. The machine is suspended, as during a restore, and never resumed. It must not even apply silently: a
-command that succeeded only here could not be voided, and would stop the healthy members. No snapshot is
-taken, sent or deleted, because the majority may be the side that is wrong.
+doubt. The machine is suspended, as during a restore, and never resumed. No snapshot is taken, sent or
+deleted, because the majority may be the side that is wrong.
 
 The member may still win an election, since it may be the only survivor with a committed entry. It then
 replicates its log and hands over.
@@ -53,7 +52,6 @@ class Fence:
         if port.fenced.value:
             return
         port.fenced.set(index)
-        self._host.is_rebuilding = False
         self._host.suspend()
         self._requests.on_fenced()
         self._snapshots.on_fenced()

@@ -563,27 +563,8 @@ class RunningGroup:
             await self.drain_requests()
             await self.files.finish(self._stop)
             await self._release_role()
-            await self._await_clearance()
-            await self._await_verdicts()
         finally:
             self._request_stop()
-
-    async def _await_clearance(self) -> None:
-        """Wait briefly for a new leader's clearance. Its release says what this node has applied."""
-        interval = self.settings.heartbeat_interval
-        for _ in range(50):
-            if not self.host.failures.awaits_clearance:
-                return
-            await asyncio.sleep(interval / 50)
-
-    async def _await_verdicts(self) -> None:
-        """Let a sole voter apply its whole log. After a restart, it could void none of those commands."""
-        deadline = self._loop.time() + self.settings.forward_timeout
-        while (view := self.view) and self.state.online.value and self._loop.time() < deadline:
-            is_sole_voter = view.is_leader and len(view.configuration.voters) == 1
-            if not is_sole_voter or self.host.applier.applied >= view.last_index:
-                return
-            await asyncio.sleep(self.settings.heartbeat_interval / 50)
 
     async def _await_promotion(self) -> None:
         """Wait, for a limited time, while a learner's promotion needs this voter for its quorum.

@@ -70,13 +70,6 @@ CATALOG: Final = {
         "Find out why the state machine is not deterministic. Then replace the members that "
         "differ from the majority.",
     ),
-    "command_undecided": (
-        "critical",
-        "The command at index {index} raised an exception. Nothing is applied until {members} "
-        "can rule out that it succeeded there.",
-        "Reconnect that member. If it has crashed or is lost, fix the state machine so that the "
-        "command succeeds, and restart every node.",
-    ),
     "not_bootstrapped": (
         "critical",
         "This node is waiting to bootstrap or join the group{progress}.",
@@ -266,9 +259,6 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         uses := [each.name for each in islice(running.node.key_uses.before(new), 16)]
     ):
         yield problem("old_key_in_use", uses=", ".join(uses))
-    failures = running.host.failures
-    if failures.pending is not None and failures.pending.is_overdue:
-        yield problem("command_undecided", index=failures.pending.index, members=failures.blockers)
     if (count := running.transfers.outdated_downloads) > 1:
         yield problem("cannot_catch_up", count=count)
     if (inventory := running.snapshots.inventory) and inventory.archive.watch.is_stalled:

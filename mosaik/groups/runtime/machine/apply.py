@@ -27,8 +27,8 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from itertools import repeat
 from typing import Any, Final, Protocol
@@ -37,14 +37,13 @@ import msgspec
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.errors import ApplyError, CodecError, CommandFailed, Rejected, VersionNotInForce
+from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.calls import preview, text_of
-from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.machines.values.copying import detach
@@ -137,8 +136,7 @@ class Applier:
     """The component that applies committed entries to a state machine, in order.
 
     ``on_applied`` receives each chunk's first index, its term, and one result per entry (None unless it
-    is a command). ``guard`` runs each turn and handles its exceptions. Nothing is applied after one,
-    unless it is from ``apply`` and `on_raised` returns True, having suspended the applier.
+    is a command). ``guard`` runs each turn and handles its exceptions. Nothing is applied after one.
     """
 
     def __init__(
@@ -161,9 +159,6 @@ class Applier:
         self._guard = guard
         self._loop = asyncio.get_running_loop()
         self.source: EntrySource | None = None
-        self.on_raised: Callable[[ApplyError], bool] = lambda _: False
-        self.voids: Mapping[int, str] = {}
-        """The message of each voided command, by its index."""
         self._target = 0
         #: The entries after `applied` that have been read. The first item may be applied in part.
         self._buffer: deque[_Commands | Entry[Any]] = deque()
@@ -217,10 +212,6 @@ class Applier:
         self._buffer = deque()
         self._reading = False
         self._target = 0
-
-    def hold(self) -> None:
-        """Apply nothing until the next `advance`."""
-        self._discard_reads()
 
     def suspend(self) -> None:
         """Apply nothing until `resume` or `restart`."""
@@ -338,17 +329,7 @@ class Applier:
         """Apply one chunk of the buffer's first item, or as much of it as fits before ``until``."""
         start = self.applied + 1 - commands.first
         chunk = commands.part(start, self._chunk)
-        indices = range(chunk.first, chunk.first + len(chunk.payloads)) if self.voids else ()
-        if void := next(filter(self.voids.__contains__, indices), 0):
-            chunk = chunk.part(0, max(1, void - chunk.first))
-        results: list[Any] = []
-        try:
-            self._executor.apply(chunk, self.version, until, results, self.voids.get(chunk.first))
-        except ApplyError as error:
-            if error is not self._executor.raised or not self.on_raised(error):
-                raise
-            if not results:
-                return results
+        results = self._executor.apply(chunk, self.version, until)
         self._counts.record(chunk.first, chunk.times_ms, self._executor.commands, results)
         count = len(results)
         if start + count == len(commands.payloads):
@@ -447,24 +428,16 @@ class _Executor:
         self._limited_log = RateLimitedLog(log)
         #: The machine version in force for the current chunk.
         self._version = 1
-        self._void: str | None = None
         #: The caller of the current group of entries.
         self._caller: str | None = None
         #: The decoded commands of the current chunk, from index `_first`. Other entries have ``...``.
         self.commands: list[Any] = []
         self._first = 0
-        #: The error for the last exception from ``apply``.
-        self.raised: ApplyError | None = None
 
-    def apply(
-        self, chunk: _Commands, version: int, until: float, results: list[Any], void: str | None
-    ) -> None:
-        """Apply a chunk, or fail its only command with the message ``void``.
-
-        Raise `ApplyError` if the machine raises or a command cannot be decoded. ``results`` then has
-        those of the earlier groups, which their callers may have received.
-        """
-        self._version, self._void = version, void
+    def apply(self, chunk: _Commands, version: int, until: float) -> list[Any]:
+        """Apply a chunk. Raise `ApplyError` if the machine raises or a command cannot be decoded."""
+        self._version = version
+        results: list[Any] = []
         self._first, self.commands = chunk.first, [...] * len(chunk.payloads)
         for in_session, count in group_by_session(chunk.payloads):
             entries, stop = chunk.part(len(results), count), len(results) + count
@@ -480,6 +453,7 @@ class _Executor:
                 results += self._apply_commands(entries, without_stamps(entries.payloads), until)
             if len(results) < stop or time.perf_counter() > until:
                 break
+        return results
 
     def _apply_in_session(self, entries: _Commands, until: float) -> list[Any]:
         """Apply a group of `group_by_session`, or skip the entries that the session table decides."""
@@ -516,8 +490,6 @@ class _Executor:
         encoded: dict[int, bytes] | None = None,
     ) -> list[Any]:
         """Call the machine. ``encoded`` receives each result but the atoms, before it can be modified."""
-        if self._void is not None:
-            return [self._fail(commands[0], entries.times_ms[0], self._void, encoded)]
         decoded = self._isolated(self._decode, entries.first, commands)  # It runs validators.
         at = entries.first - self._first
         self.commands[at : at + len(decoded)] = decoded
@@ -539,21 +511,6 @@ class _Executor:
                 (at, encode(it)) for at, it in enumerate(results) if type(it) not in ATOMS
             )
         return results
-
-    def _fail(
-        self, command: bytes, time_ms: int, message: str, encoded: dict[int, bytes] | None
-    ) -> CommandFailed:
-        """Return the result of a voided command, and use up its timer."""
-        with suppress(
-            CodecError
-        ):  # Corrected code may refuse the argument that caused the failure.
-            self.commands[0] = self._codec.decode(command)
-        schedule, failure = internals_of(self._machine).schedule, CommandFailed(message)
-        if schedule is not None and isinstance(self.commands[0], FireTimer):
-            schedule.take(self.commands[0], time_ms)
-        if encoded is not None:
-            encoded[0] = self._sessions.codec.encode(failure)
-        return failure
 
     def _decode(self, first: int, encoded: Sequence[bytes]) -> list[Any]:
         try:
@@ -649,10 +606,9 @@ class _Executor:
             if isinstance(error, Rejected)
             else "To refuse a command, raise mosaik.Rejected"
         )
-        self.raised = ApplyError(
+        return ApplyError(
             f"{type(self._machine).__name__} raised {type(error).__name__} while it applied "
             f"{where}: {text_of(error)}.{command} {remedy}. Fix the machine on every node and "
             "restart them. The log is intact.",
             index=first,
         )
-        return self.raised

@@ -7,12 +7,10 @@ from typing import Any, Final, Protocol
 
 from sortedcontainers import SortedList
 
-from mosaik.errors import ApplyError, GroupTerminated, Offline
+from mosaik.errors import GroupTerminated, Offline
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.machine.alarm import Alarm
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.failures.rebuild import replay
-from mosaik.groups.runtime.machine.failures.replica import Failures
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.port import CorePort
@@ -142,7 +140,6 @@ class _Snapshots(Protocol):
 
     def on_applied(self) -> None: ...
     def on_machine_reset(self) -> None: ...
-    def poll(self) -> None: ...
 
 
 class MachineHost:
@@ -167,10 +164,6 @@ class MachineHost:
             port.activity.commands,
             port.isolation,
         )
-        self.failures: Final = Failures(port, machine, self.applier)
-        self.applier.on_raised = self._on_raised
-        #: True from an exception in ``apply`` until the state before it is back. The node stays online.
-        self.is_rebuilding = False
         self.gate: Final = VersionGate(machine, self.applier)
         self.activation: Final = Activation(port, self.applier, self.gate)
         self.watchers: Final = Watchers(machine, self._catch_up)
@@ -208,31 +201,8 @@ class MachineHost:
         self.poll_timers()
         self.requests.retry_queued()
 
-    def _on_raised(self, error: ApplyError) -> bool:
-        if not self.failures.on_raised(error):
-            return False
-        self.is_rebuilding = True
-        self.suspend()
-        self.snapshots.poll()  # At once, so that no snapshot captures the half-changed state.
-        return True
-
-    async def replay(self, start: Callable[[Applier], None]) -> int:
-        """Resume the suspended applier where it is, from an earlier state that ``start`` describes.
-
-        Return the bytes of the entries that were replayed.
-        """
-        own, lookahead = self.applier, self.failures.lookahead
-        assert own.source is not None
-        lookahead.skip(own.applied)
-        other = await replay(self._port, self.machine, own.source, lookahead, start, own.applied)
-        own.resume(other.last_id, other.metadata(b""), [])
-        own.sessions.take_over(other.sessions)
-        return other.applied_bytes
-
     def reset(self) -> None:
         """Reset the state machine, so that the log is applied from its start."""
-        self.failures.on_reset()
-        self.is_rebuilding = False
         self.snapshots.on_machine_reset()
         if self.snapshots.is_restoring:
             self.applier.rewind()  # A thread may be using the machine. The next restore resets it.
@@ -248,8 +218,6 @@ class MachineHost:
 
     def on_restored(self) -> None:
         """Resolve the requests that were waiting for the entries that `Applier.resume` has skipped."""
-        self.is_rebuilding = False
-        self.failures.on_restored()
         self.revocations.set(len(self.applier.sessions.access.revoked))
         self.requests.on_restored(self.applier.applied)
         self._publisher.on_restored(self.applier.applied, self.applier.version)
@@ -260,18 +228,15 @@ class MachineHost:
         self._port.housekeeping_due = -inf
         self.watchers.on_state_replaced(is_suspended=is_suspended)
         self._stop_clock()
-        self._publisher.set_suspended(is_suspended=is_suspended and not self.is_rebuilding)
+        self._publisher.set_suspended(is_suspended=is_suspended)
         self.requests.on_state_replaced()
 
     def detach(self) -> None:
         """Stop applying and proposing, because the core is gone. The applied state is kept."""
         self.applier.detach()
-        self.failures.poll()
         self._stop_clock()
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
-        if not self.applier.is_stopped:  # After an error, results beyond `applied` may be out.
-            self.failures.release()
         self.applier.stop()
         self.watchers.stop(error)
 

@@ -192,10 +192,6 @@ class SessionTable:
             else:
                 self.epoch, self._horizon = row.epoch, row.horizon
 
-    def take_over(self, other: SessionTable) -> None:
-        """Replace the table with one that is no longer used. Copying a full one would stall the loop."""
-        vars(self).update(vars(other), observers=self.observers)
-
     def start_cluster(self, time_ms: int) -> None:
         """End all sessions. The keys stay, because the state still has the effects of their commands."""
         while self._sessions:

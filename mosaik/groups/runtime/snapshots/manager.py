@@ -9,8 +9,6 @@ job at a time:
   the machine is whole again. The recorded snapshot is tried first, then older ones from which the log
   continues, then the whole log if nothing is pruned, and last a peer. The group ends only if the
   files are known to be missing or invalid. A store that cannot be read is retried without limit.
-  After an exception in ``apply``, the log is then replayed up to the last applied entry. A long replay
-  is followed by a snapshot, and one in progress is completed first, so that the next replay is short.
 * **Taking** captures the state between two commands, writes it while further commands are applied,
   and only then asks the core to record it and prune the log. Members take their snapshots at the same
   index where they can, so that `digests` can compare them.
@@ -43,7 +41,6 @@ from mosaik.errors import (
     StorageMismatch,
     StorageUnavailable,
 )
-from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots import contents
@@ -68,10 +65,6 @@ _RECORD_TIMEOUT: Final = 30.0
 _MAX_FETCHES: Final = 3
 #: Seconds between a restore's attempts to read the store. The last one repeats.
 _READ_PAUSES: Final = (0.1, 0.5, 1.0, 1.0, 2.0, 2.0, 5.0, 5.0)
-#: A snapshot follows a replay of this many bytes of entries: a few hundred small commands.
-_LONG_REPLAY: Final = 32 * 1024
-#: Writing this many bytes of a snapshot takes longer than replaying one byte of entries.
-_REPLAY_COST: Final = 8
 
 
 class SnapshotManager:
@@ -99,7 +92,7 @@ class SnapshotManager:
         self.clusters: Final[set[bytes]] = set()
         """The clusters that the log is known to have belonged to. Only their files are deleted."""
         self._job: asyncio.Task[None] | None = None
-        self._is_cancelled = self._has_captured = self._is_replaying = False
+        self._is_cancelled = False
         self.is_restoring = False
         """True while a job may be calling the machine's ``restore()``."""
         #: Set when the log records another snapshot or is pruned.
@@ -306,8 +299,6 @@ class SnapshotManager:
         ):
             inventory.update(view.snapshot, view.pruned_index)
             self._recorded.set()
-            if self._is_replaying:
-                self._cancel_job()  # Its entries may be gone.
         if self._port.fenced.value:
             self._refuse_requests()
         elif self._needs_restore(view):
@@ -372,7 +363,7 @@ class SnapshotManager:
         if self._job is None:
             self.is_restoring = True
             self._start(self._restore(), "restore")
-        elif not (self._has_captured and self._host.is_rebuilding):
+        else:
             self._cancel_job()
 
     def _start_other_job(self, inventory: Inventory | None, view: View) -> None:
@@ -432,7 +423,7 @@ class SnapshotManager:
 
     def _on_job_done(self, job: asyncio.Task[None]) -> None:
         self._job = None
-        self.is_restoring = self._has_captured = self._is_replaying = False
+        self.is_restoring = False
         self._requests, self._serving = [*self._serving, *self._requests], []
         error = None if job.cancelled() else job.exception()
         if isinstance(error, MosaikError):
@@ -525,7 +516,6 @@ class SnapshotManager:
             capture = contents.Capture(
                 self._machine, applier.sessions.export(), self.digests.hasher, self._port.isolation
             )
-            self._has_captured = True
             with closing(capture):
                 async with aclosing(capture.chunks()) as chunks:
                     snapshot = await inventory.archive.write(last, metadata, chunks)
@@ -608,9 +598,6 @@ class SnapshotManager:
             if problem is None:
                 return
             view = self._view()
-            if not view.pruned_index and self._applier.applied:
-                await self._replay(Applier.restart)
-                return
             if not view.pruned_index:
                 self.is_restoring, self._is_cancelled = False, True  # This job is done.
                 self._host.reset()
@@ -629,16 +616,6 @@ class SnapshotManager:
                     "change it back. Otherwise put the snapshot back, restore a backup, or run "
                     "`mosaik log reset` to rejoin as a new member"
                 ) from problem
-
-    async def _replay(self, start: Callable[[Applier], None]) -> None:
-        """End a restore whose state precedes the last applied entry; see `MachineHost.replay`."""
-        self._is_replaying = True
-        size = await self._host.replay(start)
-        self.is_restoring = self._is_replaying = False
-        self._host.on_restored()
-        is_long = size >= max(_LONG_REPLAY, self._last_size // _REPLAY_COST)
-        if is_long and self.inventory is not None and self._can_record(self._view()):
-            await self._take(self.inventory)
 
     async def _wait_for_store(self, error: Exception, retries: int) -> None:
         """Pause before the store is read again. If its error lasts, ask the peers for a snapshot."""
@@ -704,11 +681,7 @@ class SnapshotManager:
             failure = SnapshotUnavailable(f"cannot read snapshot {snapshot.name}: {error!r}")
             self.report_invalid(snapshot, failure)
             return failure
-        point = snapshot.last_included, snapshot.metadata, restored.sessions
-        if index_of(snapshot) < self._applier.applied:
-            await self._replay(lambda applier: applier.resume(*point))
-            return None
-        self._applier.resume(*point)
+        self._applier.resume(snapshot.last_included, snapshot.metadata, restored.sessions)
         self._last_index, self._last_bytes = index_of(snapshot), self._applier.applied_bytes
         self._last_size = restored.size
         self._port.activity.counters.snapshots_restored += 1
