@@ -52,7 +52,6 @@ ELSEWHERE = {
     Property.LEASE_LASTS,
     Property.TTL_NEEDS_LEADER,
     Property.WATCH,
-    Property.VOIDED,
 }
 
 

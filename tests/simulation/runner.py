@@ -45,7 +45,7 @@ MIN_COVERAGE: Final = {
     "wake-ups": 1.0,
     "companion messages": 1.0,
     "quiescent failures": 0.05,
-    "voided commands": 0.5,
+    "fixes deployed": 0.2,
     "leaves": 0.05,
     "confirmed: transfer": 0.05,
     "confirmed: removal": 0.05,

@@ -244,8 +244,7 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
 
 def with_exceptions(drawn: Scenario) -> Scenario:
     """Add commands that raise. The group is durable, because a fix needs a restart of every node."""
-    volatile_nodes = 0 if drawn.is_volatile else drawn.volatile_nodes
-    return replace(drawn, exceptions=True, volatile_nodes=volatile_nodes)
+    return replace(drawn, exceptions=True, volatile_nodes=0)
 
 
 def with_coordination(drawn: Scenario) -> Scenario:

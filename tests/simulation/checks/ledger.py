@@ -57,8 +57,6 @@ class ClusterLedger:
         acked: By term: the highest index that each replica acknowledged.
         proposal: The bootstrap proposal that created the cluster.
         accepted: The initial voters that have durably accepted the bootstrap proposal.
-        voided: The indices of the commands that committed entries void.
-        succeeded: By index: a node that applied a command that raises with other code.
         bootstrapped: Whether the `BOOTSTRAPPED` entry is committed.
         dead: Whether an initial voter has declared that it can never accept the proposal.
         abandoned_for: Set when `ABANDON` is committed: the id of the cluster to join instead, or
@@ -75,8 +73,6 @@ class ClusterLedger:
     )
     acked: dict[int, dict[Replica, int]] = field(default_factory=dict[int, dict[Replica, int]])
     accepted: set[Replica] = field(default_factory=set[Replica])
-    voided: set[int] = field(default_factory=set[int])
-    succeeded: dict[int, str] = field(default_factory=dict[int, str])
     proposal: BootstrapProposal | None = None
     bootstrapped: bool = False
     has_command: bool = False

@@ -20,7 +20,7 @@ from mosaik.consensus.messages import (
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.membership import Configuration, configuration_codec
-from tests.simulation.checks import membership, raft, snapshot, versions, voids
+from tests.simulation.checks import membership, raft, snapshot, versions
 from tests.simulation.checks.ledger import ClusterLedger, LeaderRecord, Ledger
 from tests.simulation.checks.node import MonitoredNode
 from tests.simulation.checks.violation import Property
@@ -226,7 +226,6 @@ def _on_commit_advanced(
     cluster.commit_terms.extend([view.term] * len(new))
     for entry in new:
         membership.on_entry_committed(ledger, cluster, entry)
-        voids.on_committed(ledger, cluster, entry)
     raft.check_later_leaders(ledger, cluster, view.term, new[-1])
 
 

@@ -17,7 +17,6 @@ from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
 from tests.simulation.checks.versions import newest_record
-from tests.simulation.checks.voids import voided_by
 
 __all__ = ["ReferenceMap"]
 
@@ -40,7 +39,6 @@ class ReferenceMap:
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
         record, metadata = MachineRecord(), SnapshotMetadata()
-        voided = set(map(voided_by, committed))
         for entry in committed:
             if entry.kind is not EntryKind.COMMAND:
                 if starts_cluster(metadata, entry.index):
@@ -50,8 +48,6 @@ class ReferenceMap:
                 continue
             header, payload = unwrap(entry.payload)
             if header is not None and not sessions.admit(header, entry.time_ms):
-                continue
-            if entry.index in voided:
                 continue
             self.positions.append((entry.cursor, entry.time_ms, entry.checksum, record.version))
             command: Any = decode(payload)

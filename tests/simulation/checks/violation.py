@@ -60,9 +60,6 @@ class Property(StrEnum):
     ALL_MEMBERS_UPGRADED = "Activation Waits for Every Member"
     VERSION_IN_FORCE = "Replicas Follow the Version in Force"
 
-    # Commands that raise an exception.
-    VOIDED = "Voided Command Never Succeeds"
-
     # Clients of a `KeyValue` group.
     COUNTER = "Counter Is Exact"
     MONOTONIC_READS = "Weak Reads Never Go Back"

@@ -62,6 +62,5 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.LEASE_LASTS,
         Property.TTL_NEEDS_LEADER,
         Property.WATCH,
-        Property.VOIDED,
     }
     assert needed <= {which for bug in BUGS for which in bug.detected_by}

@@ -88,7 +88,7 @@ def test_bit_flip_is_detected_on_read_and_repaired() -> None:
     scenario = replace(
         scenario_for_seed(1), faults={"bit flip": 3.0}, tail_entries=24, volatile_nodes=0
     )
-    # With snapshots, a corrupt entry may be pruned without ever being read. Failed commands cause some.
+    # With snapshots, a corrupt entry may be pruned without ever being read.
     simulation = Simulation(1, replace(scenario, snapshot_entries=0, exceptions=False)).run()
     assert simulation.ledger.counts["corrupt logs opened"]
     # The simulator reads each log in full when it is opened, and the last of those reads succeeded.

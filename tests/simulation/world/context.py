@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from tests.simulation.checks import Ledger, Property, Violation
@@ -31,7 +31,6 @@ class RunContext:
         addresses: The address of every node, in order of creation.
         synced_files: The content of each open file at its last sync, by descriptor. A power failure
             restores it. Watermarks are the only real files.
-        on_flawed_success: Called with the first node that applies a flawed command.
         hash: CRC-32 of the trace so far.
         trace_hooks: Called with each line of the trace.
     """
@@ -49,7 +48,6 @@ class RunContext:
         self.network: Final = SimNetwork(self.scheduler, self.rng)
         self.addresses: Final[list[str]] = []
         self.synced_files: Final[dict[int, bytes]] = {}
-        self.on_flawed_success: Callable[[Any], None] = lambda _: None
         self.hash = 0
         self.trace_hooks: Final[list[Callable[[str], None]]] = []
         self._error: Violation | None = None

@@ -13,9 +13,11 @@ from mosaik.machines.state_machine import Internals
 from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version
-from tests.simulation.checks.voids import FLAWED_KEY
 
-__all__ = ["RecordingMap", "VersionedMap"]
+__all__ = ["FLAWED_KEY", "RecordingMap", "VersionedMap"]
+
+#: The key of the commands that raise unless the code is fixed.
+FLAWED_KEY: Final = "flawed"
 
 
 class RecordingMap(Map[str, int]):
@@ -34,7 +36,6 @@ class RecordingMap(Map[str, int]):
         contexts: The contexts of the commands that were applied after that snapshot.
         migrations: The versions to which the state was migrated.
         fixed_through: The number of the last flawed command that does not raise.
-        on_flawed_success: Called with the index of a flawed command that has not raised.
         office: A `Machine` that gets one command for each of the map's, or None.
     """
 
@@ -45,7 +46,6 @@ class RecordingMap(Map[str, int]):
         self.migrations: list[int] = []
         self.office: BoxOffice | None = None
         self.fixed_through = 0
-        self.on_flawed_success: Callable[[int], None] = lambda _: None
         self._on_snapshot: Final = on_snapshot
         self._on_restore: Final = on_restore
 
@@ -53,12 +53,10 @@ class RecordingMap(Map[str, int]):
         self.contexts.append(context)
         if self.office:
             self.office.apply(BoxOffice.sell(), context)
-        if command.key == FLAWED_KEY:
-            if command.value > self.fixed_through:
-                for key in "abcd":
-                    super().apply(Map.Insert(key, -1), context)
-                raise ZeroDivisionError(f"flaw {command.value}")
-            self.on_flawed_success(context.cursor.index)
+        if command.key == FLAWED_KEY and command.value > self.fixed_through:
+            for key in "abcd":
+                super().apply(Map.Insert(key, -1), context)
+            raise ZeroDivisionError(f"flaw {command.value}")
         return super().apply(command, context)
 
     def _mosaik_internals(self) -> Internals:

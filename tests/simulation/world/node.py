@@ -23,7 +23,7 @@ from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage import writer
 from mosaik.transport.contract import CloseReason, Link
-from tests.simulation.checks import MonitoredNode, PlainStore, voids
+from tests.simulation.checks import MonitoredNode, PlainStore
 from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.results import MachineState
 from tests.simulation.checks.versions import required_version, version_in_force
@@ -365,18 +365,9 @@ class SimNode(MonitoredNode):
             self._context.scenario.exceptions
         ):  # Added attributes would disable a plain machine's snapshots.
             self.machine.fixed_through = self.fixed_through
-            self.machine.on_flawed_success = self._on_flawed_success
         if self._context.scenario.companion:
             self.machine.office = BoxOffice()
         return self.machine
-
-    def _on_flawed_success(self, index: int) -> None:
-        context = self._context
-        cluster = context.ledger.cluster(self.cluster_id)
-        if index not in cluster.succeeded:
-            context.on_flawed_success(self)
-        with context.checking():
-            voids.on_success(context.ledger, cluster, self.name, index)
 
     def _create_map(self) -> RecordingMap:
         if not self._context.scenario.upgrades:
