@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar, overload
 import msgspec
 from blake3 import blake3
 
-from mosaik.errors import CodecError, ConfigError
+from mosaik.errors import CodecError, ConfigError, Rejected
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.segmented_dict import SegmentedDict
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine, has_complete_snapshots
@@ -31,10 +31,12 @@ V_co = TypeVar("V_co", covariant=True)
 
 _SIGNATURE: Final = Digest("mosaik.machines.Map")
 _count_codec: Final[Codec[int]] = PlainCodec(int)
+#: Types of which every value that can be decoded can also be encoded.
+_PLAIN: Final = (str, bytes, int, float, bool)
 #: The attributes that `Map.__init__` sets.
 _ATTRIBUTES: Final = (
     *("_key", "_value", "_pair_type", "_items", "_signature"),
-    *("_copy_results", "_key_codec", "_value_codec", "_dict_codec"),
+    *("_is_plain", "_copy_results", "_key_codec", "_value_codec", "_dict_codec"),
 )
 
 
@@ -160,6 +162,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
         self._key: Any = key
         self._value: Any = value
         self._pair_type = _subscript(tuple, key, value)
+        self._is_plain = key in _PLAIN and value in _PLAIN
         self._items: SegmentedDict[K, V] = SegmentedDict()
         try:
             both = _subscript(dict, key, value)
@@ -203,6 +206,8 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
 
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
         if isinstance(command, _Insert):  # The usual case needs no dispatch.
+            if not self._is_plain:
+                self._require_storable(command.key, command.value)
             before = self._items.put(command.key, command.value)
             return self._result(before) if self._copy_results else before
         match command:
@@ -214,6 +219,19 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
                 count = len(self._items)
                 self._items.clear()
                 return count
+
+    def _require_storable(self, key: K, value: V) -> None:
+        """Reject what no snapshot or result could hold, such as a time before year 1 in UTC.
+
+        Only a client that bypasses its own checks sends that.
+        """
+        try:
+            _copy(self._key_codec, key)
+            _copy(self._value_codec, value)
+        except CodecError as error:
+            if isinstance(error.__cause__, MemoryError | RecursionError):
+                raise  # as in `_equal`
+            raise Rejected("the key or the value cannot be encoded again") from None
 
     def _result(self, value: V | None) -> Any:
         # A replaced or removed value is copied too, because a snapshot in progress may still hold it.
@@ -227,6 +245,7 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
         if command.new is None:
             self._items.pop(command.key, None)
         else:
+            self._require_storable(command.key, command.new)
             self._items[command.key] = command.new
         return True
 

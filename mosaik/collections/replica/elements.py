@@ -105,8 +105,15 @@ class Priorities(Elements[T]):
     def encode(self, value: T) -> bytes:
         """Encode a priority. Raise `Rejected` if it cannot be compared with all others."""
         encoded = super().encode(value)
-        _require_comparable(self.decode(encoded))
+        self.check(encoded)
         return encoded
+
+    def check(self, encoded: bytes) -> None:
+        """Raise `Rejected` unless the bytes are a priority that can be compared with all others."""
+        try:
+            _require_comparable(self.decode(encoded))
+        except CodecError:  # Its text may differ between replicas.
+            raise Rejected("the priority is not of this queue's type") from None
 
 
 def _is_ordered(part: inspect.Type) -> bool:

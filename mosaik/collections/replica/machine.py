@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 The machine holds keys and values as the bytes that the writer encoded. So applying a command runs no
 application code, a read decodes a fresh object that the caller may modify, and a shallow copy of the
-contents is a snapshot. No command raises: its result tells the handle what happened.
+contents is a snapshot. No command of a handle raises: its result says what happened.
 
 Handles read `CollectionMachine.visible` on the event loop at any time, but `restore` runs on a worker
 thread. It therefore builds new contents, and the event loop makes them visible between two of its

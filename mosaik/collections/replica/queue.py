@@ -1,7 +1,7 @@
 """The contents and commands of `PriorityQueue`.
 
 Priorities are the only items that the machine decodes, because it must compare them. `Priorities`
-admits only values with a total order, and a writer sends no others.
+admits only values with a total order, and a command checks its priorities before it changes anything.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ class Insert(Write[int], frozen=True, tag=1):
     items: list[Item]
 
     def apply(self, queue: Queue, /) -> int:
+        for priority, _, _ in self.items:
+            queue.check(priority)
         for item in self.items:
             queue.put(item)
         return len({key for _, key, _ in self.items if key in queue.rows})
@@ -46,6 +48,7 @@ class SetPriority(Write[bool], frozen=True, tag=2):
 
     def apply(self, queue: Queue, /) -> bool:
         if item := queue.find(self.key):
+            queue.check(self.priority)
             queue.put((self.priority, self.key, item[2]))
         return item is not None
 
@@ -109,8 +112,10 @@ class RemoveRange(Write[int], frozen=True, tag=7):
     def apply(self, queue: Queue, /) -> int:
         start, stop = 0, len(queue)
         if self.low is not None:
+            queue.check(self.low)
             start = queue.position(self.low, _BEFORE if self.includes_low else _AFTER)
         if self.high is not None:
+            queue.check(self.high)
             stop = queue.position(self.high, _AFTER if self.includes_high else _BEFORE)
         rows = queue.order[start:stop]
         del queue.order[start:stop]  # Much faster than removing the rows one by one.
@@ -152,6 +157,7 @@ class Queue(Contents):
     def __init__(self, priorities: Priorities[Any], capacity: int | None) -> None:
         super().__init__()
         self._decode = priorities.decode
+        self.check = priorities.check
         self.capacity = capacity
         self.rows = SegmentedDict[bytes, Row]()
         self.order: SortedList[Row] = SortedList()
