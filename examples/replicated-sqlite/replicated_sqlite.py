@@ -61,6 +61,10 @@ class Database(StateMachine[Sql, Sql, Result]):
             PRAGMA synchronous = NORMAL;
             CREATE TABLE IF NOT EXISTS last_applied (term, log_index, checksum);
         """)
+        # A rollback does not undo all that a statement does to its connection. ANALYZE, for one,
+        # changes later query plans. So queries get a connection of their own, which cannot write.
+        self.reader = self.connect()
+        self.reader.execute("PRAGMA query_only = ON")
 
     def connect(self) -> sqlite3.Connection:
         return sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
@@ -87,7 +91,7 @@ class Database(StateMachine[Sql, Sql, Result]):
     def apply(self, command: Sql, context: ApplyContext) -> Result:
         with self.db:  # The statement and its log id are committed together.
             self.db.execute("BEGIN")
-            result = self.run(command)
+            result = self.run(self.db, command, STATEMENT_ERRORS)
             if result.error is not None:
                 self.db.rollback()
                 self.db.execute("BEGIN")
@@ -96,23 +100,19 @@ class Database(StateMachine[Sql, Sql, Result]):
         return result
 
     def query(self, query: Sql) -> Result:
-        self.db.execute("BEGIN")
-        try:
-            return self.run(query)
-        finally:
-            self.db.rollback()  # A query changes nothing, even if it is an UPDATE.
+        return self.run(self.reader, query, {*STATEMENT_ERRORS, sqlite3.SQLITE_READONLY})
 
-    def run(self, sql: Sql) -> Result:
-        self.db.set_authorizer(authorize)
+    def run(self, db: sqlite3.Connection, sql: Sql, expected: set[int]) -> Result:
+        db.set_authorizer(authorize)
         try:
-            return Result(self.db.execute(sql.text, sql.parameters).fetchall())
+            return Result(db.execute(sql.text, sql.parameters).fetchall())
         except (sqlite3.Error, OverflowError, ValueError) as error:
             code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
-            if code & 0xFF not in STATEMENT_ERRORS:
+            if code & 0xFF not in expected:
                 raise  # This stops the group on this node only.
             return Result(error=str(error))
         finally:
-            self.db.set_authorizer(None)
+            db.set_authorizer(None)
 
     def reset(self) -> None:
         with closing(sqlite3.connect(":memory:")) as empty:

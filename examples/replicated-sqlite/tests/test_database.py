@@ -107,5 +107,12 @@ def test_failed_statement_changes_only_the_log_id(tmp_path: Path, text: str) -> 
     context = ApplyContext(Cursor(1, 2), 0, b"")
     assert database.apply(Sql(text), context).error
     assert database.last_applied() == context.log_id
-    assert database.query(INSERT) == Result()
+    assert database.query(COUNT) == Result([(0,)])
+
+
+@pytest.mark.parametrize("query", [INSERT, Sql("ANALYZE notes"), Sql("DROP TABLE notes")])
+def test_query_that_would_write_returns_an_error(tmp_path: Path, query: Sql) -> None:
+    database = Observed(tmp_path / "notes.db")
+    database.apply(CREATE, ApplyContext(Cursor(1, 1), 0, b""))
+    assert "readonly" in str(database.query(query).error)
     assert database.query(COUNT) == Result([(0,)])
