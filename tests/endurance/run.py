@@ -145,14 +145,8 @@ class Run:
         return victim, f"{victim.name} ({'leader' if victim is leader else 'follower'})"
 
     async def _kill(self) -> str:
-        # A crash between a failing command and its verdict stops the group by design.
-        index = await self._workload.fail_command()
-        await until(
-            lambda: all(_progress(node)["ledger"] >= index for node in self._cluster),
-            "every member has the verdict",
-        )
         victim, name = await self._choose_victim(self._cluster.nodes[1:])
-        await victim.kill()
+        await asyncio.gather(self._workload.fail_command(), victim.kill())
         assert victim.process.exit_status == -signal.SIGKILL, f"{name} exited on its own"
         await asyncio.sleep(self._rng.uniform(*_FAULT_SECONDS))
         await victim.start()

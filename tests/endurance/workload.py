@@ -237,15 +237,14 @@ class Workload:
         self._last_lease = lease
         self.counts["locks"] += 1
 
-    async def fail_command(self) -> int:
-        """Execute a command that changes the state and raises. Return an index after its verdict."""
+    async def fail_command(self) -> None:
+        """Execute a command that changes the state and raises."""
         ledger = self._rng.choice(self.sites).ledger
         with pytest.raises(CommandFailed, match="failed on purpose"):
             await ledger.execute(Ledger.fail())
         self.counts["failed commands"] += 1
         applied = await ledger.execute(Ledger.add())
         self._totals.append(applied.result)
-        return int(applied)
 
     async def check_window(self) -> None:
         """Check the oldest window through every member and every watch, and delete it."""

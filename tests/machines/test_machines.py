@@ -60,7 +60,7 @@ def test_map_commands_return_the_previous_value() -> None:
 
 
 def test_map_does_not_raise_for_incomparable_values() -> None:
-    """An exception would make every replica rebuild its state."""
+    """An exception would halt the group."""
     nan, one = Decimal("sNaN"), Decimal(1)
     values = Map(str, Decimal)
     commands = [Map.Insert("a", nan), Map.Exchange("a", one, one), Map.Exchange("a", nan, one)]

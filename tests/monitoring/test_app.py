@@ -21,6 +21,7 @@ from mosaik import GroupKey, Machine, Network, blocking, command
 from mosaik.config import Config, StorageSection
 from mosaik.errors import CommandFailed, ConfigError, GroupError
 from mosaik.groups.bonds.statuses import PeerStatuses
+from mosaik.machines import ApplyContext, Map
 from mosaik.monitoring import app
 from mosaik.monitoring.monitor import Monitor, NodeStatus
 from mosaik.primitives.ids import Digest
@@ -205,8 +206,9 @@ class Leaky(Machine, name="leaky"):
         raise ValueError(self.text)
 
 
-class LeakyAndStopping(Leaky):
-    stop_on_exception = True
+class LeakyAndStopping(Map[str, str]):
+    def apply(self, command: Any, context: ApplyContext) -> Any:
+        raise ValueError(command.value)
 
 
 @pytest.mark.slow
@@ -230,10 +232,10 @@ async def test_no_response_contains_a_key_a_ticket_a_password_or_data(tmp_path: 
         with pytest.raises(CommandFailed):
             await group.execute(Leaky.fail())
         responses += [(await http.get(path)).content for path in REPORTS]
-        stopping = join(network, machine=LeakyAndStopping())
-        await stopping.execute(LeakyAndStopping.store(data))
+        stopping = join(network, machine=LeakyAndStopping(str, str))
+        await stopping.when().online()
         with pytest.raises(GroupError):
-            await stopping.execute(LeakyAndStopping.fail())
+            await stopping.execute(Map.Insert("name", data))
         builder = network.groups().with_key(GroupKey.generate()).with_state_machine(Leaky())
         async with builder.with_log_storage(f"mariadb://app:{password}@127.0.0.1:1/db").join():
             await get_until(http, "/status", 200, "StorageUnavailable")

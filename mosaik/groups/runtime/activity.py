@@ -58,7 +58,7 @@ class Counters(msgspec.Struct):
         proposals_applied: Commands that were submitted through this node and applied.
         proposals_rejected: Such commands that were certainly not applied; see `Offline`.
         proposals_unknown: Such commands with an unknown outcome; see `OutcomeUnknown`.
-        commands_failed: Commands that raised an exception here and were voided; see `CommandFailed`.
+        commands_failed: Commands of a `Machine` that failed with `CommandFailed`.
         elections: Terms in which this node was a candidate. Pre-votes do not count.
         leader_changes: Times that this node has learned of a leader.
         store_failures: Failures after which the store was reopened.

@@ -2,7 +2,7 @@
 
 A backup holds the log up to an applied index that covers the commit index at its start. That prefix never
 changes, so it can be read in slices on the store's thread, between the node's writes, and still be
-consistent. It holds no failed command without its verdict, which would stop the restored node or succeed.
+consistent.
 
 If the node has a snapshot, the backup holds the newest one and the entries after it. Both are pinned
 while they are read. A pin holds back only a bounded amount of log, so a very slow backup fails.

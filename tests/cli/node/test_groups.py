@@ -155,7 +155,6 @@ async def test_node_keeps_running_after_a_removal_has_made_it_leave() -> None:
 BRITTLE = """
 from mosaik.machines import Counter
 class Brittle(Counter):
-    stop_on_exception = True
     def apply(self, command, context):
         raise LookupError("private")
 """

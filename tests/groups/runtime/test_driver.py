@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
-from operator import attrgetter
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -112,7 +111,6 @@ class Runtime:
         )
         self.host = MachineHost(port, machine)
         # The scripted core has no members, so no leader could clear this replica.
-        vars(self.host.failures).update(poll=lambda: None, limit=attrgetter("applicable_index"))
         self.requests = Requests(port, self.host)
         self.snapshots = SnapshotManager(port, self.host, SnapshotPolicy())
         self.driver = Driver(

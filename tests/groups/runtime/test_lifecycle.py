@@ -110,7 +110,6 @@ async def test_error_in_later_apply_turn_ends_group(
 ) -> None:
     """Later turns, and turns after a read from the store, are guarded like the first."""
     monkeypatch.setattr(applier, "SLICE", 0.0)
-    monkeypatch.setattr(Counter, "stop_on_exception", True)
     node, store = await world.node(), FakeStore()
     group = join(node, store, fast(bootstrap_expect=1))
     await group.when().online()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -11,12 +10,10 @@ import msgspec
 import pytest
 
 from mosaik import (
-    ApplyError,
     BatchRejected,
     ConsensusConfig,
     Group,
     GroupKey,
-    GroupTerminated,
     Network,
     Rejected,
     query,
@@ -83,21 +80,6 @@ async def test_idempotency_key_repeats_a_rejection_after_a_restart_from_a_snapsh
         with pytest.raises(Taken, match="A1 is taken") as caught:
             await group.execute(Seats.reserve("A1", "bob"), idempotency_key="a")
         assert caught.value.booking == Booking("ann")
-
-
-async def test_other_exception_stops_the_node_and_names_entry_command_and_line(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(Seats, "stop_on_exception", True)
-    async with Network("test") as network, join(network, Seats()) as group:
-        await group.when().online()
-        with pytest.raises(GroupTerminated) as caught:
-            await group.execute(Seats.add("Z9", extra="tea"))
-    cause = caught.value.__cause__
-    assert isinstance(cause, ApplyError)
-    assert f"entry {cause.index}" in str(cause)
-    assert "Seats.add(seat='Z9', extra='tea')" in str(cause)
-    assert "self.taken[seat].extras" in "".join(traceback.format_exception(cause))
 
 
 class Banned(Rejected):

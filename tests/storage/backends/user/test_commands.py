@@ -97,7 +97,7 @@ class Alarm(Machine, name="alarm"):
         return self.rings
 
 
-async def test_commands_omit_timers_and_voids_and_include_those_with_a_key(tmp_path: Path) -> None:
+async def test_commands_omit_timers_and_include_those_with_a_key(tmp_path: Path) -> None:
     seen: list[object] = []
 
     class Untyped(DictStore):
