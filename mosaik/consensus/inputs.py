@@ -59,16 +59,27 @@ class Received(msgspec.Struct, frozen=True, gc=False):
     envelope: Envelope
 
 
+class Position(msgspec.Struct, frozen=True, gc=False):
+    """The term, index and log time of an entry that has yet to be appended."""
+
+    term: int
+    index: int
+    time_ms: int
+
+
 class Submit(msgspec.Struct, frozen=True, gc=False):
     """Commands or other entries to append in order. The result is `Accepted` or `Refused`.
 
-    If `is_forwarded`, the caller is on another member, and waits until that learns of the commit.
+    If `is_forwarded`, the caller is on another member, and waits until that learns of the commit. With a
+    `position` from `Consensus.next_position`, the entries are valid only there. The input must then precede
+    all others of its step but `Resumed`, and is always accepted.
     """
 
     token: int
     payloads: Sequence[bytes]
     kind: EntryKind = EntryKind.COMMAND
     is_forwarded: bool = False
+    position: Position | None = None
 
 
 class Persisted(msgspec.Struct, frozen=True, gc=False):

@@ -40,6 +40,7 @@ from mosaik.consensus.inputs import (
     Leave,
     OccasionalInput,
     Persisted,
+    Position,
     ReadRequest,
     Received,
     RecordFence,
@@ -171,6 +172,10 @@ class Consensus:
     def log_time(self, now: float) -> int:
         """Estimate the log time at the monotonic time ``now``, in milliseconds."""
         return self._core.clock.estimate(now, self._core.log.last_time_ms)
+
+    def next_position(self, now: float, wall_ms: int) -> Position | None:
+        """Return where a step with these clocks would append a `Submit`; None if it would not at once."""
+        return leader.next_position(self._core, now, wall_ms)
 
     def idle_until(self) -> float | None:
         """Return until when the replica needs steps only for heartbeats, or None; see `quiescence`."""

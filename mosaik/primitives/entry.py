@@ -64,6 +64,8 @@ class EntryKind(IntEnum):
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
         VERSION: Puts a version of the state machine in force; see `MachineRecord`.
         VOID: Written only by mosaik 0.9, to cancel an earlier command that raised an exception.
+        MIGRATION: A part of what a `Machine`'s `migrate` or `on_new_cluster` changed. The parts take
+            effect together, at the `VERSION` entry that ends them.
     """
 
     CONFIG = 1
@@ -73,6 +75,7 @@ class EntryKind(IntEnum):
     ABANDON = 5
     VERSION = 6
     VOID = 7
+    MIGRATION = 8
 
 
 class InternalCommand:

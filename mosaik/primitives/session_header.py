@@ -22,6 +22,9 @@ Operation 5 belongs to no session. Its numbers are 0, and an encoded `Access` fo
 
 The member that serves a client with a credential puts a *stamp* before each of its payloads, with or
 without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.
+
+The leader of a `Machine` puts the *effects* before all of that: 0xC1, 7, their length in four bytes, and
+their encoding. They are empty if it did not run the command. A machine's entry without them is of mosaik 0.9.
 """
 
 from __future__ import annotations
@@ -47,6 +50,9 @@ _HEAD: Final = struct.Struct(">BBQQQQ")
 _SIZE: Final = _HEAD.size
 _KEYED_SIZE: Final = _SIZE + KEY_SIZE + FINGERPRINT_SIZE
 _STAMP: Final = bytes((SESSION_MARK, 6))
+_EFFECTS: Final = bytes((SESSION_MARK, 7))
+#: The bytes that precede the effects.
+EFFECTS_OVERHEAD: Final = len(_EFFECTS) + 4
 #: The most bytes that a session and a stamp add to a command.
 SESSION_OVERHEAD: Final = _KEYED_SIZE + len(_STAMP) + 1 + MAX_NAME
 _ALL_BYTES: Final = bytes(range(256))
@@ -145,6 +151,25 @@ def stamp_of(payload: bytes) -> bytes:
     return payload[: 3 + payload[2]] if payload[:2] == _STAMP and len(payload) > 2 else b""
 
 
+def with_effects(effects: bytes, payload: bytes) -> bytes:
+    """Put the encoded effects before the payload that was submitted."""
+    return b"".join((_EFFECTS, len(effects).to_bytes(4), effects, payload))
+
+
+def split_effects(payload: bytes) -> tuple[bytes | None, bytes]:
+    """Undo `with_effects`. The effects are None if the payload does not start with them."""
+    if payload[:2] != _EFFECTS:
+        return None, payload
+    end = EFFECTS_OVERHEAD + int.from_bytes(payload[2:EFFECTS_OVERHEAD])
+    return payload[EFFECTS_OVERHEAD:end], payload[end:]
+
+
+def require_no_effects(payload: bytes) -> None:
+    """Raise `CodecError` if a submitted payload has effects."""
+    if payload[:2] == _EFFECTS:
+        raise CodecError("a command came with effects, which only the leader may add")
+
+
 def has_reserved(payloads: Sequence[bytes]) -> bool:
     """Return True if only a member may build one of these payloads, such as one with a stamp."""
     return any(map(has_session, {*map(_operation, payloads)} - _FROM_CLIENTS))
@@ -163,6 +188,8 @@ def has_session(payload: bytes) -> bool:
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
     """Split a payload into its session header, or None if it has none, and the encoded command."""
     caller = ""
+    if payload[:2] == _EFFECTS:
+        _, payload = split_effects(payload)
     if payload[:2] == _STAMP:
         caller, payload = caller_of(payload), payload[len(stamp_of(payload)) :]
     if not payload or payload[0] != SESSION_MARK:
@@ -196,9 +223,12 @@ _last_byte, _command = itemgetter(_SIZE - 1), itemgetter(slice(_SIZE, None))
 
 
 def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
-    """Return the encoded commands in payloads. The errors are those of `command_of`."""
-    if {*map(_operation, payloads)} == {_COMMAND_PREFIX}:
+    """Return the encoded commands in submitted payloads, or raise `CodecError`."""
+    operations = {*map(_operation, payloads)}
+    if operations == {_COMMAND_PREFIX}:
         return list(map(_command, payloads))  # One that is too short becomes an invalid command.
+    if _EFFECTS in operations:
+        require_no_effects(_EFFECTS)
     commands = [command_of(each) if each and each[0] == SESSION_MARK else each for each in payloads]
     return [each for each in commands if each is not None]
 

@@ -32,14 +32,14 @@ from math import inf
 from typing import Final
 
 from mosaik.consensus.effects import Accepted, EventKind, Refused
-from mosaik.consensus.inputs import Fetched, Submit
+from mosaik.consensus.inputs import Fetched, Position, Submit
 from mosaik.consensus.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from mosaik.consensus.raft import follower
 from mosaik.consensus.state.core import ANY_STATUS, Core
 from mosaik.consensus.state.peers import Progress
 from mosaik.consensus.state.quorum import committed_index, durable_voters, has_majority
 from mosaik.consensus.state.roles import RaftRole
-from mosaik.errors import CodecError
+from mosaik.errors import CodecError, InternalError
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Replica, Timeouts
@@ -539,8 +539,20 @@ def _request_missing_statuses(core: Core) -> None:
             core.send_to_peer(peer_id, core.status(nonce=ANY_STATUS))
 
 
+def next_position(core: Core, now: float, wall_ms: int) -> Position | None:
+    """Return the position of the next entry, or None if `on_submit` would refuse or defer it."""
+    if not core.is_leader or core.is_fenced or core.transfer.target is not None:
+        return None
+    if not (core.is_bootstrap_committed and has_committed_in_term(core)):
+        return None
+    time_ms = core.clock.peek(now, max(0, wall_ms), core.log.last_time_ms)
+    return Position(core.term, core.log.last.index + 1, time_ms)
+
+
 def on_submit(core: Core, submit: Submit) -> None:
     """Append a caller's commands, if this replica is a leader that may do so now."""
+    if submit.position and submit.position != next_position(core, core.now, core.wall_ms):
+        raise InternalError(f"entries that were evaluated for {submit.position} cannot go there")
     if not core.is_leader:
         core.respond(Refused(submit.token, core.leader_id, "this replica is not the leader"))
     elif core.is_fenced:

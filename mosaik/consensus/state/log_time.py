@@ -19,6 +19,7 @@ entry's time if that is later.
 """
 
 from collections.abc import Collection
+from copy import copy
 from math import inf
 from typing import Final
 
@@ -81,6 +82,12 @@ class LogClock:
         if self._ms is None or -_NOISE_MS <= self._wall_ms - self._ms <= TOLERANCE_MS:
             return max(self._wall_ms, last_entry_ms)
         return max(int(self._ms), last_entry_ms)
+
+    def peek(self, now: float, wall_ms: int, last_entry_ms: int) -> int:
+        """Return exactly what `read` would return after this tick."""
+        clock = copy(self)
+        clock.tick(now, wall_ms)
+        return clock.read(last_entry_ms)
 
     def estimate(self, now: float, last_entry_ms: int) -> int:
         """Return about what `read` would return after a tick at ``now``."""

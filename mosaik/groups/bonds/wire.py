@@ -163,15 +163,19 @@ class Forward(_Message, frozen=True, tag=7):
 
 
 class ForwardAccepted(_Message, frozen=True, tag=8):
-    """The reply that a `Forward` was appended in ``term``, starting at index ``first``."""
+    """The reply that the next ``count`` commands of a `Forward` were appended in ``term``, from ``first`` on.
+
+    Further replies follow for the rest.
+    """
 
     token: int
     first: int
     term: int
+    count: Annotated[int, Meta(ge=1)]
 
 
 class ForwardRefused(_Message, frozen=True, tag=9):
-    """The reply that a `Forward` was not appended and never will be. ``retry`` allows resending it."""
+    """The reply that the rest of a `Forward` will never be appended. ``retry`` allows resending it."""
 
     token: int
     reason: str

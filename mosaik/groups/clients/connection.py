@@ -442,7 +442,7 @@ class ClientConnection:
 
     def _query(self, ids: list[int], payloads: list[bytes], min_index: int) -> None:
         applied = self._host.applier.applied
-        if applied < min_index or self._host.applier.is_suspended:
+        if applied < min_index or not self._host.applier.is_readable:
             reason = b"the member is rebuilding its state"
             self._queue(self._reply, ids, repeat(Outcome.NOT_SERVED), repeat(reason))
             return

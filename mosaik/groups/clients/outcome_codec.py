@@ -7,6 +7,7 @@ from typing import Any, Final
 from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
+from mosaik.groups.encoded_result import EncodedResult
 from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.unknown import mark_literals
@@ -38,7 +39,7 @@ class OutcomeCodec:
 
     def encode_result(self, result: Any) -> bytes:
         """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
-        data = self._results.encode(result)
+        data = result.encoded if type(result) is EncodedResult else self._results.encode(result)
         if not data:
             problem = self._results.describe_problem(result)
             raise CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple, replace
 
-from mosaik.errors import CommandFailed, MosaikError
+from mosaik.errors import MosaikError
 from mosaik.machines.calls import name_of
 from mosaik.primitives.ids import Digest
 
@@ -58,7 +58,7 @@ class Counters(msgspec.Struct):
         proposals_applied: Commands that were submitted through this node and applied.
         proposals_rejected: Such commands that were certainly not applied; see `Offline`.
         proposals_unknown: Such commands with an unknown outcome; see `OutcomeUnknown`.
-        commands_failed: Commands that raised an exception here and were voided; see `CommandFailed`.
+        commands_failed: Commands that failed while this node ran them as the leader; see `CommandFailed`.
         elections: Terms in which this node was a candidate. Pre-votes do not count.
         leader_changes: Times that this node has learned of a leader.
         store_failures: Failures after which the store was reopened.
@@ -185,14 +185,8 @@ class CommandCounts:
         self, first: int, times_ms: list[int], commands: Sequence[object], results: Sequence[object]
     ) -> None:
         """Count the entries from index ``first`` that have a result. ``...`` stands for no command."""
-        count, start = len(results), 0
-        if (times_ms[0], first) <= self._last:
-            start = bisect_right(
-                range(count), self._last, key=lambda at: (times_ms[at], first + at)
-            )
-        if start == count:
-            return
-        self._last = times_ms[count - 1], first + count - 1
+        count = len(results)
+        start = self._advance(first, times_ms, count)
         commands, results = commands[start:count], results[start:]
         command_classes, result_classes = {*map(type, commands)}, {*map(type, results)}
         if len(command_classes) == len(result_classes) == 1:  # Much faster than a `Counter`.
@@ -202,15 +196,35 @@ class CommandCounts:
         for (command, result), number in Counter(classes).items():
             self._add(command, result, number)
 
+    def record_named(
+        self, first: int, times_ms: list[int], outcomes: Sequence[tuple[str, str] | None]
+    ) -> None:
+        """Do `record` with the name and the outcome of each command. None stands for no command."""
+        start = self._advance(first, times_ms, len(outcomes))
+        for (name, outcome), number in Counter(filter(None, outcomes[start:])).items():
+            self._count(name, outcome, number)
+
+    def _advance(self, first: int, times_ms: list[int], count: int) -> int:
+        """Mark entries as counted, and return how many of them were before."""
+        start = 0
+        if (times_ms[0], first) <= self._last:
+            start = bisect_right(
+                range(count), self._last, key=lambda at: (times_ms[at], first + at)
+            )
+        if start < count:
+            self._last = times_ms[count - 1], first + count - 1
+        return start
+
     def _add(self, command: type, result: type, number: int) -> None:
-        if command is EllipsisType:
-            return
-        name = name_of(command)
+        if command is not EllipsisType:
+            outcome = "rejected" if issubclass(result, MosaikError) else "succeeded"
+            self._count(name_of(command), outcome, number)
+
+    def _count(self, name: str, outcome: str, number: int) -> None:
         if (counts := self.by_name.get(name)) is None:
             name = name if len(self.by_name) < _MAX_NAMES else "@other"
             counts = self.by_name.setdefault(name, {"succeeded": 0, "rejected": 0, "failed": 0})
-        outcome = "rejected" if issubclass(result, MosaikError) else "succeeded"
-        counts["failed" if result is CommandFailed else outcome] += number
+        counts[outcome] += number
 
 
 class Activity:

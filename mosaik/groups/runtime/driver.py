@@ -8,13 +8,14 @@ accumulated to one `Consensus.step`. Commands that are submitted together theref
 message per follower and one synced write, without a batching timer. An acknowledgement or a write that
 completes no quorum schedules no turn, and waits for the next one (`Consensus.can_wait`).
 
+The leader of a `Machine` runs commands just before the step, which appends them as its first input.
+
 The effects of a step are performed in a fixed order:
 
 1. Replies to proposals, so that a batch's index is known before its entries can be applied.
 2. Messages. The core itself holds back those that must wait for the write.
 3. The write.
-4. Applying committed entries, unless a snapshot must be restored first. See `Applier.advance_later`
-   and `Driver._gathers`.
+4. Applying committed entries, unless a snapshot must be restored first. `ApplyPacer` chooses the moment.
 
 A turn does only what its inputs call for. It looks at the queues of commands and queries only while
 they hold something. The rest is *housekeeping*: snapshots, machine versions, settings and the
@@ -81,6 +82,7 @@ from mosaik.groups.runtime.fence import Fence
 from mosaik.groups.runtime.log.io import AsyncLog, LogIO, LogSource
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.pacing import ApplyPacer
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
@@ -95,10 +97,6 @@ log = logging.getLogger("mosaik.groups")
 _STEP_BYTES: Final = 128 * 1024
 #: A leader whose write takes this many times as long as the followers' commit hands over.
 _SLOWER: Final = 3
-#: A follower may gather committed entries for this many seconds per group of its node, since busy groups
-#: take turns, and up to this count; see `_gathers`. Housekeeping ends the wait in any case.
-_APPLY_DELAY: Final = 0.01
-_APPLY_ENTRIES: Final = 32
 
 
 class Driver:
@@ -131,9 +129,7 @@ class Driver:
         self._source: LogSource
         #: The time of the core's next timer.
         self._core_due = inf
-        #: The time until which committed entries may be gathered.
-        self._gather_until = -inf
-        self._group_ids = peering.group_ids()
+        self._pacer = ApplyPacer(port, host, peering.group_ids())
         #: The recorded settings and the core's timeouts, from which `CorePort.settings` was derived.
         self._settings: tuple[GroupSettings | None, Timeouts | None] = (None, None)
         #: The cluster id of the core that was detached last.
@@ -263,44 +259,26 @@ class Driver:
         self._port.wake()
 
     def _step(self) -> None:
-        turn_start, now = time.perf_counter(), self._loop.time()
+        turn_start = time.perf_counter()
+        now = self._loop.time()
         port, host, quiescence = self._port, self._host, self._quiescence
         if port.has_requests and not quiescence.is_queued:
             self._requests.before_step(now)
-        core, log_io, keeps_house = port.core, port.log_io, now >= port.housekeeping_due
-        has_sent = has_written = False
-        # A turn that only forwards commands to another node does not need a step.
-        if core is not None and log_io is not None and (port.inbox or now >= self._core_due):
-            inputs = self._take_inbox()
-            if keeps_house:
-                host.activation.require_compatible(core.view)
-                inputs = self._with_gate(inputs)
-            effects = core.step(quiescence.before_step(inputs), now, time.time_ns() // 1_000_000)
-            self._core_due = effects.deadline
-            has_sent, has_written = bool(effects.send), effects.write is not None
-            keeps_house = keeps_house or not effects.is_routine
-            self._perform_effects(log_io, effects)
-            if keeps_house:
-                self._follow_view(core.view, log_io, effects, now)
-            elif core.view is not port.view:
-                port.view = core.view
-                port.publisher.on_progress(core.view)
+        keeps_house = now >= port.housekeeping_due
+        effects = self._step_core(now, keeps_house=keeps_house)
+        keeps_house = keeps_house or (effects is not None and not effects.is_routine)
         if keeps_house:
             host.activation.poll()
             self._snapshots.poll()
             host.update_clock()
             self.fence.poll()
-        view, apply_at = port.view, self._requests.apply_from(now) if port.has_requests else now
+        view = port.view
+        apply_at = self._requests.apply_from(now) if port.has_requests else now
         if apply_at > now:
             port.turns.request_by(apply_at)
         elif view is not None and view.applicable_index > host.applier.applied:
-            if keeps_house or not (has_sent or has_written):
-                host.applier.advance(self._apply_limit(view), turn_start)
-            elif port.has_requests or not self._gathers(view, now):
-                may_skip = has_written and not port.has_requests
-                host.applier.advance_later(self._apply_limit(view), may_skip=may_skip)
-                if not may_skip:
-                    self._gather_until = now + max(1, len(self._group_ids)) * _APPLY_DELAY
+            limit = self._snapshots.digests.limit(view.applicable_index)
+            self._pacer.advance(view, limit, None if keeps_house else effects, now, turn_start)
         if port.has_requests:
             self._requests.after_step(now)
         host.poll_timers()
@@ -310,20 +288,30 @@ class Driver:
         if self._core_due < port.turns.timer_at:
             port.turns.request_by(self._core_due)
 
-    def _apply_limit(self, view: View) -> int:
-        return self._snapshots.digests.limit(view.applicable_index)
-
-    def _gathers(self, view: View, now: float) -> bool:
-        """Return True if a follower should apply its few committed entries together with later ones.
-
-        Most of the cost of applying one entry is paid only once for several. No timer is needed: the
-        log has an uncommitted entry, so another message of the leader will cause a turn.
-        """
-        return (
-            now < self._gather_until
-            and view.commit_index < view.last_index < self._host.applier.applied + _APPLY_ENTRIES
-            and not (view.is_leader or self._host.watchers.waiting)
-        )
+    def _step_core(self, now: float, *, keeps_house: bool) -> Effects | None:
+        """Step the core and perform the effects, unless it has nothing to do."""
+        port, host = self._port, self._host
+        core, log_io = port.core, port.log_io
+        if core is None or log_io is None:
+            return None
+        wall_ms = time.time_ns() // 1_000_000
+        if host.leader is not None and (evaluated := host.leader.evaluate(core, now, wall_ms)):
+            port.inbox.insert(0, evaluated)  # Any other input could take its position.
+        if not port.inbox and now < self._core_due:
+            return None  # Such as a turn that only forwards commands to another node.
+        inputs = self._take_inbox()
+        if keeps_house:
+            host.activation.require_compatible(core.view)
+            inputs = self._with_gate(inputs)
+        effects = core.step(self._quiescence.before_step(inputs), now, wall_ms)
+        self._core_due = effects.deadline
+        self._perform_effects(log_io, effects)
+        if keeps_house or not effects.is_routine:
+            self._follow_view(core.view, log_io, effects, now)
+        elif core.view is not port.view:
+            port.view = core.view
+            port.publisher.on_progress(core.view)
+        return effects
 
     def _with_gate(self, inputs: list[Input]) -> list[Input]:
         """Prepend the bootstrap gate if it changed, so that the core never acts on a stale one."""
@@ -420,6 +408,7 @@ class Driver:
         port, before, leader = self._port, self._port.leadership, view.leader
         port.leadership = LeaderTerm(leader.peer, view.term, view.cluster_id) if leader else None
         if port.leadership != before:
+            self._host.follow_leadership()
             self._requests.retry_queued()
 
     def _follow_settings(self, view: View) -> None:

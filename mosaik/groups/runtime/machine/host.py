@@ -7,13 +7,15 @@ from typing import Any, Final, Protocol
 
 from sortedcontainers import SortedList
 
+from mosaik.consensus import Submit
 from mosaik.errors import GroupTerminated, Offline
 from mosaik.groups.results import Pending, Watch
-from mosaik.groups.runtime.machine.alarm import Alarm
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.leader.owner import MachineLeader
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
-from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.port import CorePort, Reply
+from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.state_machine import Timers, internals_of
 
 #: The most timers to start in one turn of the event loop, after this node has become the leader.
@@ -165,7 +167,16 @@ class MachineHost:
             port.isolation,
         )
         self.gate: Final = VersionGate(machine, self.applier)
-        self.activation: Final = Activation(port, self.applier, self.gate)
+        self.leader: MachineLeader | None = None
+        """What the leader does for a `Machine`. None for any other state machine."""
+        if (runner := internals_of(machine).runner) is not None:
+            runner.join(
+                lambda: self.applier.context_at(self._log_time()),
+                lambda: Budget(port.settings.election_timeout),
+            )
+            self.leader = MachineLeader(port, machine, runner, self.applier, self._propose)
+        evaluator = self.leader.evaluator if self.leader else None
+        self.activation: Final = Activation(port, self.applier, self.gate, evaluator)
         self.watchers: Final = Watchers(machine, self._catch_up)
         #: The number of revoked names, so that a revocation can be awaited.
         self.revocations: Final = Watch(0)
@@ -174,10 +185,17 @@ class MachineHost:
         #: Runs the machine's timers while this node is the leader.
         self._clock: LeaderClock | None = None
         self._loop: Final = asyncio.get_running_loop()
-        internals = internals_of(machine)
-        schedule = internals.schedule
-        self._alarm: Final = Alarm(schedule, port.turns, self._propose) if schedule else None
-        internals.set_query_context(lambda: self.applier.context_at(self._log_time()))
+        self._is_readable = True
+
+    def append(
+        self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
+    ) -> None:
+        """At the leader, append commands. ``reply`` gets one answer for each part of them, in order."""
+        if self.leader is None:
+            token = self._port.expect(reply)
+            self._port.inbox.append(Submit(token, payloads, is_forwarded=is_forwarded))
+        else:
+            self.leader.evaluator.submit(payloads, reply, is_forwarded=is_forwarded)
 
     def _log_time(self) -> int:
         core = self._port.core
@@ -191,10 +209,14 @@ class MachineHost:
         return self.requests.catch_up()
 
     def _on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+        if self._is_readable and not self.applier.is_prepared:
+            self._publish_readable()
         self.requests.on_applied(first, term, results)
         self.watchers.on_applied()
         self.revocations.set(len(self.applier.sessions.access.revoked))
         self._publisher.on_applied(first + len(results) - 1, self.applier.version)
+        if not self._is_readable and self.applier.is_prepared:
+            self._publish_readable()
         self.snapshots.on_applied()
         if self._clock is None and self._timers is not None:
             self.update_clock()
@@ -224,21 +246,33 @@ class MachineHost:
         self._on_state_replaced()
 
     def _on_state_replaced(self) -> None:
-        is_suspended = self.applier.is_suspended
+        self._stop_clock()
+        if self.leader is not None:
+            self.leader.evaluator.drop_tip()
+        self._publish_readable()
+
+    def _publish_readable(self) -> None:
+        self._is_readable = self.applier.is_readable
+        is_suspended = not self._is_readable
         self._port.housekeeping_due = -inf
         self.watchers.on_state_replaced(is_suspended=is_suspended)
-        self._stop_clock()
         self._publisher.set_suspended(is_suspended=is_suspended)
         self.requests.on_state_replaced()
 
     def detach(self) -> None:
         """Stop applying and proposing, because the core is gone. The applied state is kept."""
         self.applier.detach()
+        self.follow_leadership()
         self._stop_clock()
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
         self.applier.stop()
         self.watchers.stop(error)
+
+    def follow_leadership(self) -> None:
+        """Call it after every step that may have begun or ended this node's leadership."""
+        if self.leader is not None:
+            self.leader.evaluator.follow(self._port.view)
 
     def update_clock(self) -> None:
         """Run the machine's timers if this node is the leader and has applied an entry of its term."""
@@ -254,10 +288,8 @@ class MachineHost:
         """Propose the commands of the timers that are due, and schedule a turn for the next one."""
         if self._clock is not None:
             self._port.turns.request_by(self._clock.poll(self.applier.applied))
-        if self._alarm is not None and self._alarm.schedule.timers:
-            view = self._port.view
-            if view is not None and view.is_leader and not self.applier.is_suspended:
-                self._alarm.poll(self._loop.time(), self._log_time())
+        if self.leader is not None:
+            self.leader.schedule_work()
 
     def _propose(self, command: Any) -> Pending[Any]:
         return self.requests.execute(command)

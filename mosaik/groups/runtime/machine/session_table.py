@@ -181,6 +181,10 @@ class SessionTable:
         self._with_results: OrderedDict[int, Session] = OrderedDict()
         self.keys = KeyTable(limits)
         self.access = Access()
+        self.extend(rows)
+
+    def extend(self, rows: Iterable[SessionState]) -> None:
+        """Continue `load` with further rows."""
         for row in rows:
             if isinstance(row, KeyRecord):
                 self.keys.add(row)

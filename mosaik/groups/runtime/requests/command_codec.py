@@ -7,6 +7,7 @@ from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge
 from mosaik.machines.calls import Command, describe_misuse, preview
+from mosaik.machines.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine import Machine
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
@@ -19,6 +20,7 @@ from mosaik.primitives.session_header import (
     SESSION_OVERHEAD,
     command_of,
     commands_of,
+    require_no_effects,
     unwrap,
 )
 
@@ -37,7 +39,8 @@ class CommandCodec:
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine = type(machine).__name__
         self._has_methods = isinstance(machine, Machine)
-        codec: Codec[Any] = Codec(machine.command_type, limit=_MAX_COMMAND, strict=True)
+        limit = MAX_COMMAND_BYTES if self._has_methods else _MAX_COMMAND
+        codec: Codec[Any] = Codec(machine.command_type, limit=limit, strict=True)
         self._codec = codec
         #: True if the command type itself bounds the nesting depth.
         self._is_bounded = has_bounded_depth(machine.command_type)
@@ -127,6 +130,7 @@ class CommandCodec:
 
     def check(self, payload: bytes) -> Any:
         """Return the command in a forwarded payload, or None for a valid session entry; else `CodecError`."""
+        require_no_effects(payload)
         command = command_of(payload)
         if command is None:
             if unwrap(payload)[1]:  # No limit and no permission would apply to these bytes.

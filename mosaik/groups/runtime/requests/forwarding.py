@@ -107,6 +107,6 @@ class ForwardQueue:
     @staticmethod
     def reply(bond: Bond, token: int, answer: Reply) -> None:
         if isinstance(answer, Accepted):
-            bond.send(ForwardAccepted(token, answer.first, answer.term))
+            bond.send(ForwardAccepted(token, answer.first, answer.term, answer.count))
         elif isinstance(answer, Refused):
             bond.send(ForwardRefused(token, answer.reason, retry=True))

@@ -8,6 +8,9 @@ may be this node. A batch is
 * *sent* until the leader replies that it refused the batch, or appended it at index ``first``;
 * then *accepted* until this node's state machine has applied those indices.
 
+The leader of a `Machine` appends as many commands as it can run in one turn. Each such reply splits off an
+accepted batch, and the rest remains sent.
+
 **Outcomes are read from the log.** An applied entry with the batch's index and term is the command
 itself (Log Matching, thesis §3.5). The index alone is not enough: another leader's entry may have
 replaced the command. Terms never decrease along a log, so the first applied entry of a higher term
@@ -112,8 +115,10 @@ class InFlight:
             self._awaited_token = batch.token
         self._sent.append(batch)
 
-    def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
-        """Handle the reply that ``peer`` has appended a batch in ``term``, from index ``first`` on."""
+    def on_accepted(
+        self, peer: bytes, token: int, first: int, term: int, count: int, applied: int
+    ) -> None:
+        """Handle the reply that ``peer`` has appended ``count`` commands in ``term``, from ``first`` on."""
         if not self._is_recipient(peer) or not self._sent or self._sent[0].token != token:
             return  # The batch already has an outcome.
         batch = self._sent.popleft()
@@ -128,13 +133,17 @@ class InFlight:
         else:
             if not self._queue.returned:
                 self._queue.end_hold()
+            if count < batch.count:
+                self._sent.appendleft(batch)
+                self._awaited_token = 0
+                batch = batch.split_off(count)
             batch.first = first
             self.size_unanswered -= batch.size
             self._progressed = self._progressed or not self._accepted
             self._accepted.append(batch)
-            for request, count in batch.spans:
-                request.on_accepted(first, count)
-                first += count
+            for request, commands in batch.spans:
+                request.on_accepted(first, commands)
+                first += commands
 
     def _is_recipient(self, peer: bytes) -> bool:
         return self._recipient is not None and self._recipient.peer == peer

@@ -9,7 +9,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from mosaik.consensus import Accepted, Done, Input, ReadReady, ReadRequest, Refused, Submit
+from mosaik.consensus import Accepted, Done, Input, ReadReady, ReadRequest, Refused
 from mosaik.errors import ClusterLost, GroupTerminated, MosaikError, Offline, OutcomeUnknown
 from mosaik.groups.bonds.bond import Bond, BondTermination
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
@@ -48,6 +48,7 @@ class Requests:
         self._port = port
         self._applier = host.applier
         self._gate = host.gate
+        self._append = host.append
         self._loop = asyncio.get_running_loop()
         self.codec: Final = CommandCodec(host.machine)
         self._queue = CommandQueue(port.activity.counters)
@@ -267,8 +268,8 @@ class Requests:
         if self._forwarded.has_queued and can_admit(port):
             accepts = port.view is not None and port.view.is_leader and not write_error
             for bond, forward in self._forwarded.admit(leadership if accepts else None):
-                token = port.expect(partial(self._forwarded.reply, bond, forward.token))
-                port.inbox.append(Submit(token, forward.payloads, is_forwarded=True))
+                reply = partial(self._forwarded.reply, bond, forward.token)
+                self._append(forward.payloads, reply, is_forwarded=True)
         if has_reads and reads.due(leadership) <= now:
             if port.core is None:
                 reads.reject_queued("the store is being opened")
@@ -329,7 +330,7 @@ class Requests:
         """Send a batch to the leader, which may be this node. Return False if it is unreachable."""
         port = self._port
         if leadership.peer == port.peer:
-            port.inbox.append(Submit(port.expect(partial(self._on_own_reply, token)), payloads))
+            self._append(payloads, partial(self._on_own_reply, token), is_forwarded=False)
             return True
         bond = port.bonds.get(leadership.peer)
         if bond is None or bond.is_terminated:
@@ -341,13 +342,13 @@ class Requests:
 
     def _on_own_reply(self, token: int, reply: Reply) -> None:
         if isinstance(reply, Accepted):
-            self._on_accepted(self._port.peer, token, reply.first, reply.term)
+            self._on_accepted(self._port.peer, token, reply.first, reply.term, reply.count)
         elif isinstance(reply, Refused):
             self._in_flight.on_refused(self._port.peer, token, reply.reason, retry=True)
             self._port.turns.request()
 
-    def _on_accepted(self, leader: bytes, token: int, first: int, term: int) -> None:
-        self._in_flight.on_accepted(leader, token, first, term, self._applier.applied)
+    def _on_accepted(self, leader: bytes, token: int, first: int, term: int, count: int) -> None:
+        self._in_flight.on_accepted(leader, token, first, term, count, self._applier.applied)
         self.retry_queued()
 
     def _on_read_reply(self, reply: Reply) -> None:
@@ -361,7 +362,9 @@ class Requests:
             self._forwarded.add(bond, message)
             self._port.on_request()
         elif isinstance(message, ForwardAccepted):
-            self._on_accepted(bond.remote, message.token, message.first, message.term)
+            self._on_accepted(
+                bond.remote, message.token, message.first, message.term, message.count
+            )
         else:
             token, reason = message.token, message.reason
             self._in_flight.on_refused(bond.remote, token, reason, retry=message.retry)
@@ -389,7 +392,7 @@ class Requests:
         self._in_flight.on_restored(index)
 
     def on_state_replaced(self) -> None:
-        self._reads.is_suspended = self._applier.is_suspended
+        self._reads.is_suspended = not self._applier.is_readable
         self._reads.on_applied(self._applier.applied)
 
     # -- failing ------------------------------------------------------------------------------------

@@ -6,6 +6,8 @@ Once every sent batch has a reply, returned batches go back to the front of the 
 again. Only a batch that is in no log is returned, so no command is applied twice.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from math import inf
 from operator import attrgetter
@@ -64,14 +66,15 @@ class Span(NamedTuple):
 class Batch:
     """Commands that are sent to a leader in one message."""
 
-    def __init__(self, token: int, spans: deque[Span], count: int, size: int) -> None:
+    def __init__(self, token: int, spans: deque[Span], commands: list[bytes], size: int) -> None:
         #: Tokens rise in the order of sending.
         self.token = token
         #: The commands that have not been applied, by request.
         self.spans = spans
         #: The number of commands that were sent, and their bytes.
-        self.count = count
+        self.count = len(commands)
         self.size = size
+        self._commands = commands
         #: When it was sent, and the bytes that were then in flight with it.
         self.sent_at, self.size_in_flight = inf, 0
         #: When the reply timeout started: at sending, at the previous reply, or at the last extension.
@@ -80,6 +83,24 @@ class Batch:
         self.first = 0
         self.applied_count = 0
         self.must_fail = False
+
+    def split_off(self, count: int) -> Batch:
+        """Remove the first ``count`` commands, and return them as a batch with the same token."""
+        first = self._commands[:count]
+        del self._commands[:count]
+        head = Batch(self.token, deque(), first, sum(map(len, first)))
+        head.sent_at = self.sent_at
+        head.size_in_flight = self.size_in_flight
+        self.count -= count
+        self.size -= head.size
+        while count:
+            request, commands = self.spans.popleft()
+            taken = min(count, commands)
+            head.spans.append(Span(request, taken))
+            if taken < commands:
+                self.spans.appendleft(Span(request, commands - taken))
+            count -= taken
+        return head
 
 
 class CommandQueue:
@@ -163,6 +184,7 @@ class CommandQueue:
         """Dequeue a batch of about ``room`` bytes. A request that fits into one batch is never split."""
         queue = self.requests
         spans: deque[Span] = deque()
+        commands: list[bytes] = []
         payloads: list[bytes] = []
         size = 0
         while queue:
@@ -180,6 +202,7 @@ class CommandQueue:
                 break
             if part:
                 spans.append(Span(request, len(part)))
+                commands += part
                 payloads += part if request.wrap is None else request.wrap(request.sent, part)
                 request.is_open = False
                 size += part_size
@@ -187,7 +210,7 @@ class CommandQueue:
             if request.sent < len(request.payloads):
                 break
             queue.popleft()
-        batch = Batch(self._next_token, spans, len(payloads), size)
+        batch = Batch(self._next_token, spans, commands, size)
         self._next_token += 1
         self.count -= batch.count
         self.size -= size

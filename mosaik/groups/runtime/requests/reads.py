@@ -216,7 +216,9 @@ class ReadQueue:
     def expire(self, now: float) -> None:
         while self._batches and self._batches[0].deadline <= now:
             batch = self._batches.popleft()
-            reason = "a snapshot is being restored" if self.is_suspended else batch.refusal
+            reason = (
+                "a snapshot is being restored or migrated" if self.is_suspended else batch.refusal
+            )
             cause = f" ({reason})" if reason else ""
             self._fail(batch, f"timed out after {self.timeout:g} s{cause}")
 

@@ -8,8 +8,8 @@ receives their outcomes:
 * The connection of a client has its own function, which replies without futures.
 * So has this node's session (`session`), which retries the requests of ``execute`` and ``execute_many``.
 
-Only a request with one outcome for all its commands may be larger than a batch. Any other is never
-split, so a prefix of its commands is applied and all the others fail for one reason.
+Only a request with one outcome for all its commands may be larger than a batch. Any request may be
+accepted in parts. A prefix of its commands is applied, and all the others fail for one reason.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from mosaik.errors import (
     ResultUnavailable,
     VersionNotInForce,
 )
+from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.results import Pending, resolve_batch
 from mosaik.groups.runtime.activity import Counters
 from mosaik.machines.values.shapes import ATOMS
@@ -57,7 +58,8 @@ class Outcomes(NamedTuple):
     Attributes:
         first: The log index of the first of them. The others follow it. 0 with an error.
         results: The result of each, as the applier returned it. It may be a `Rejected`, a
-            `VersionNotInForce` or an outcome of the session table. Empty with an error, and for a feed.
+            `VersionNotInForce`, an `EncodedResult` or an outcome of the session table.
+            Empty with an error, and for a feed.
         error: None on success. Otherwise it returns the error for some of these commands: `Offline`,
             `CodecError`, `VersionNotInForce`, `OutcomeUnknown`, `ClusterLost` or `GroupTerminated`.
     """
@@ -176,7 +178,8 @@ class Request:
 
     def reject(self, reason: str) -> None:
         """Fail the request because its remaining commands will never be applied."""
-        if self._is_whole and (self.sent != self.rejected or self.settled):
+        is_in_flight = self.sent - self.rejected > self.settled
+        if is_in_flight or (self._is_whole and self.settled):
             # Some commands may be in the log, so `Offline` would be false for the request as a whole.
             self.mark_unknown(f"only a part of the batch was rejected ({reason})")
         else:
@@ -223,10 +226,11 @@ def resolve_each(request: Request, outcomes: Outcomes) -> None:
     for pending, applied, result in zip(futures, applied_from(first), results, strict=False):
         if pending.done():
             continue
-        if type(result) not in ATOMS and isinstance(result, _REFUSALS):
-            pending.set_exception(result)
+        value = result.decode() if type(result) is EncodedResult else result
+        if type(value) not in ATOMS and isinstance(value, _REFUSALS):
+            pending.set_exception(value)
         else:
-            applied.result = result
+            applied.result = value
             pending.set_result(applied)
 
 
@@ -239,7 +243,7 @@ def resolve_whole(*, many: bool) -> Callable[[Request, Outcomes], None]:
 
     def report(request: Request, outcomes: Outcomes) -> None:
         pending, last = request.futures[0], outcomes.first + outcomes.stop - outcomes.start - 1
-        results.extend(outcomes.results)
+        results.extend(it.decode() if type(it) is EncodedResult else it for it in outcomes.results)
         if pending.done() or outcomes.stop < len(request.payloads):
             return
         if outcomes.error is not None:

@@ -60,7 +60,7 @@ class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
     ``digest`` covers the machine's chunks once `chunks` has ended, and is None without a hasher.
-    ``size`` is the bytes yielded. ``source`` replaces the machine's ``snapshot``.
+    ``size`` is the bytes yielded.
     """
 
     def __init__(
@@ -69,7 +69,6 @@ class Capture:
         sessions: list[SessionState],
         new_hasher: Callable[[], Hasher | None] = lambda: None,
         isolation: Isolation | None = None,
-        source: Callable[[], object] | None = None,
     ) -> None:
         self._isolated = (isolation or Isolation()).run
         self._machine = machine
@@ -78,7 +77,7 @@ class Capture:
         self.digest: bytes | None = None
         with _translate(self._error):
             self._hasher = new_hasher()
-            chunks: Any = self._isolated(source or machine.snapshot)
+            chunks: Any = self._isolated(machine.snapshot)
             if isinstance(chunks, bytes):
                 raise TypeError("it returned bytes instead of chunks; yield the bytes")
             self._rest: Iterator[bytes] = iter(chunks)

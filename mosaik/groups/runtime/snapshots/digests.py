@@ -20,10 +20,6 @@ than the leader's. A member whose own snapshot is due waits briefly for a point.
 A group with few writes may never take a snapshot. The leader therefore also announces a *check* by time: a
 point at which every member hashes its state without writing it.
 
-A `Machine`'s snapshot records which objects are shared. Healthy members can differ in that, because a
-restored state shares nothing with the constants of the code. Once a snapshot has had a shared object, the
-member is compared only at checks. Those hash the values alone, which would make snapshots slower.
-
 All of this is best effort. A member that is busy or disconnected at a point is compared at a later one.
 """
 
@@ -99,8 +95,6 @@ class StateDigests:
         self._is_supported = machine.supports_snapshots and machine.state_digest() is not None
         layout = internals_of(machine).state_layout()
         self._code = Digest(f"mosaik {__version__}, machine {machine.version}, {layout}")
-        self.value_chunks: Final = internals_of(machine).value_chunks
-        self._check_code = self._code.derive("values") if self.value_chunks else self._code
         self._loop = asyncio.get_running_loop()
         self.point: int | None = None
         self.is_check = False
@@ -193,14 +187,11 @@ class StateDigests:
             return None
         return _SplitHasher(state, internals_of(self._machine).is_event_chunk)
 
-    def publish(self, last: LogId, digest: bytes, *, is_check: bool = False) -> None:
+    def publish(self, last: LogId, digest: bytes) -> None:
         """Send and compare the digest of this node's state after the entry ``last``."""
         if self._port.fenced.value:
             return  # It must not help to outvote another member.
-        if not is_check and internals_of(self._machine).has_shared():
-            return
-        code = self._check_code if is_check else self._code
-        own = StateDigest(last, code, Digest.from_bytes(digest))
+        own = StateDigest(last, self._code, Digest.from_bytes(digest))
         _remember(self._own, own)
         for bond in self._peers():
             bond.send(own)

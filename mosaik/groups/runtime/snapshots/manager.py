@@ -331,7 +331,6 @@ class SnapshotManager:
                 [],
                 self.digests.hasher,
                 self._port.isolation,
-                self.digests.value_chunks,
             )
             with closing(capture):
                 async for _ in capture.chunks():
@@ -340,7 +339,7 @@ class SnapshotManager:
             log.warning("%s: the state cannot be compared: %s", self._name, error)
         else:
             if capture.digest is not None:
-                self.digests.publish(last, capture.digest, is_check=True)
+                self.digests.publish(last, capture.digest)
         self.digests.pause_checks(self._loop.time() - started_at)
 
     def _needs_restore(self, view: View) -> bool:
@@ -511,6 +510,7 @@ class SnapshotManager:
             return recorded
         started_at = self._loop.time()
         async with inventory.writing():
+            await applier.wait_until_whole()
             last, applied_bytes = applier.last_id, applier.applied_bytes
             metadata = applier.metadata(self._view().cluster_id)
             capture = contents.Capture(

@@ -8,7 +8,8 @@ record. A log without a record is at version 1. Neither entry is a command, so a
 nothing else can still be merged into another.
 
 A record takes effect when it is *applied*, so it is never lost by a truncation. The applier first
-checks that the local code implements it (`MachineCode`), and then migrates the machine.
+checks that the local code implements it (`MachineCode`), and then migrates a `StateMachine`. A `Machine` is
+migrated by the leader alone; see `mosaik.groups.runtime.machine.leader.migration`.
 
 * `activation` decides when the leader appends a record, and keeps requests that are too new out of the log.
 * `code` compares the log's records with this node's code.

@@ -23,20 +23,25 @@ then judged again. A refusal is thus linearizable. It does not affect the comman
 A query is judged when it runs, which for a strong query is after its own barrier.
 """
 
+import logging
 from collections.abc import Sequence
 from typing import Any
 
 from mosaik.consensus import Refused, Submit, View
-from mosaik.errors import CodecError, VersionNotInForce
+from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.leader.evaluator import Evaluator
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.session_header import SessionOp, unwrap
+
+log = logging.getLogger("mosaik.groups")
 
 
 class VersionGate:
@@ -58,7 +63,10 @@ class VersionGate:
         in_force, code = self._applier.version, self._code
         if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
             raise refusal
-        return self._applier.isolation.run(self._machine.query, query)
+        try:
+            return self._applier.isolation.run(self._machine.query, query)
+        except Rejected as rejection:
+            raise detach(rejection) from None
 
     def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:
         """Return the error for the first command that is newer than the applied version, or None."""
@@ -87,7 +95,10 @@ class VersionGate:
 class Activation:
     """The activation of machine versions, as one node sees it."""
 
-    def __init__(self, port: CorePort, applier: Applier, gate: VersionGate) -> None:
+    def __init__(
+        self, port: CorePort, applier: Applier, gate: VersionGate, evaluator: Evaluator | None
+    ) -> None:
+        self._evaluator = evaluator
         self._port = port
         self._applier = applier
         self._gate = gate
@@ -99,6 +110,8 @@ class Activation:
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
         self._was_refused = False
+        self.failure: ApplyError | None = None
+        """Why this node's last `Machine.migrate` failed. Only a request tries it again."""
         #: The version and the encoded record that `initial_record` returned last.
         self._initial = (0, b"")
 
@@ -160,7 +173,7 @@ class Activation:
             version > self._applier.version or not self._is_recorded()
         )
         is_caught_up = 0 < view.catch_up_index <= self._applier.applied
-        is_running = view.is_leader and view.bootstrapped and not self._applier.is_suspended
+        is_running = view.is_leader and view.bootstrapped and self._applier.is_readable
         return is_running and is_caught_up and not is_pending
 
     def _is_recorded(self) -> bool:
@@ -200,13 +213,24 @@ class Activation:
         if len(bonded) < len(members):
             return
         version = in_force
-        if is_requested or all(info.auto_upgrade for info in bonded):
+        if is_requested or (not self.failure and all(info.auto_upgrade for info in bonded)):
             version = max(in_force, min(info.version for info in bonded))
         if version == in_force and is_recorded:
             return
         self._proposed = (view.cluster_id, view.term, version)
         record = self._code.payload(version)
-        self._port.push(Submit(self._port.expect(self._on_reply), [record], EntryKind.VERSION))
+        if self._evaluator is None:
+            self._port.push(Submit(self._port.expect(self._on_reply), [record], EntryKind.VERSION))
+        else:
+            self.failure = None
+            self._evaluator.upgrade(version, record, self._on_migration_failed)
+            self._port.turns.request()
+
+    def _on_migration_failed(self, error: ApplyError) -> None:
+        self._proposed = (b"", 0, 0)
+        self.failure = error
+        message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
+        log.error(message, self._port.name, error, self._applier.version, exc_info=error.__cause__)
 
     def _on_reply(self, reply: Reply) -> None:
         if isinstance(reply, Refused):

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from mosaik.errors import Offline
 from mosaik.groups.runtime.turns import Turns
-from mosaik.machines.declarations.schedule import FireTimer, Schedule, Timer
+from mosaik.machines.declarations.schedule import FireTimer, Timer
+from mosaik.machines.evaluation.runner import Runner
 
 #: The most timers in one round. It keeps a mass expiry from delaying other commands.
 _ROUND: Final = 256
@@ -20,9 +21,9 @@ class Alarm:
     """Proposes the timers that are due, one round at a time. Its turns also wake a quiescent group."""
 
     def __init__(
-        self, schedule: Schedule, turns: Turns, propose: Callable[[Any], asyncio.Future[Any]]
+        self, runner: Runner, turns: Turns, propose: Callable[[Any], asyncio.Future[Any]]
     ) -> None:
-        self.schedule: Final = schedule
+        self._runner = runner
         self._turns = turns
         self._propose = propose
         self._round: asyncio.Future[Any] | None = None
@@ -30,11 +31,10 @@ class Alarm:
         self._first: Timer | None = None
         self._retry_at = 0.0
 
-    def poll(self, now: float, time_ms: int) -> None:
+    def poll(self, first: Timer, now: float, time_ms: int) -> None:
         """Start a round, or schedule a turn for it. ``time_ms`` is the log time at the loop time ``now``."""
         if self._round is not None and not self._round.done():
             return
-        first = self.schedule.queue[0]
         at = now + (first.due_ms - time_ms) / 1000
         if first == self._first:
             at = max(at, self._retry_at)
@@ -44,7 +44,7 @@ class Alarm:
         self._first, self._retry_at = first, now + _RETRY_DELAY
         proposed: list[asyncio.Future[Any]] = []
         with suppress(Offline):
-            for timer in islice(self.schedule.queue, _ROUND):
+            for timer in islice(self._runner.timers(), _ROUND):
                 if timer.due_ms > time_ms:
                     break
                 proposed.append(self._propose(FireTimer(timer.key)))

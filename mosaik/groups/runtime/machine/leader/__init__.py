@@ -1,0 +1,8 @@
+"""The leader of a `Machine` runs each command, and the log holds its effects.
+
+* `evaluator` decides what runs when, and has the theory of operation.
+* `tip` runs commands on the state at the end of the log.
+* `migration` runs ``migrate`` and ``on_new_cluster``.
+* `alarm` proposes the timers that are due.
+* `owner` connects them to the event loop and the consensus core.
+"""
