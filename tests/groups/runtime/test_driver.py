@@ -28,9 +28,9 @@ from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
-from mosaik.groups.runtime import driver
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
+from mosaik.groups.runtime.machine import pacing
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.port import CorePort
@@ -300,8 +300,8 @@ async def test_input_that_can_wait_is_passed_with_next_step() -> None:
 async def test_only_unwatched_follower_gathers_few_entries_until_last_is_committed(
     monkeypatch: pytest.MonkeyPatch, is_leader: bool, watchers: int, limit: int, expected: list[int]
 ) -> None:
-    monkeypatch.setattr(driver, "_APPLY_DELAY", inf)
-    monkeypatch.setattr(driver, "_APPLY_ENTRIES", limit)
+    monkeypatch.setattr(pacing, "_APPLY_DELAY", inf)
+    monkeypatch.setattr(pacing, "_APPLY_ENTRIES", limit)
     monkeypatch.setattr(BondTable, "send", Mock())
     harness, applied = await replicating(), list[int]()
     harness.core.is_leader, harness.host.watchers.waiting = is_leader, watchers
@@ -318,6 +318,6 @@ async def test_follower_gathers_longer_on_node_with_more_groups(
     harness, loop = await replicating(), asyncio.get_running_loop()
     harness.core.is_leader = False
     harness.driver._group_ids = dict.fromkeys([b"a", b"b", b"c"]).keys()
-    before, wait = loop.time(), 3 * driver._APPLY_DELAY
+    before, wait = loop.time(), 3 * pacing._APPLY_DELAY
     await harness.run_routine_step(sends=True)
     assert before + wait <= harness.driver._gather_until <= loop.time() + wait

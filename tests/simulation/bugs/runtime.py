@@ -18,8 +18,8 @@ from mosaik.groups.results import AppliedRange, Consistency, Pending
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
-from mosaik.groups.runtime.machine import apply as applier
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
 from mosaik.groups.runtime.machine.idempotency import KeyTable
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
@@ -239,8 +239,8 @@ def apply_context_has_local_time(patch: pytest.MonkeyPatch) -> None:
         now_ms = time.time_ns() // 1_000_000
         return (each._replace(time_ms=now_ms) for each in original(executor, entries))
 
-    original = applier._Executor._contexts
-    patch.setattr(applier._Executor, "_contexts", contexts)
+    original = ReplayExecutor._contexts
+    patch.setattr(ReplayExecutor, "_contexts", contexts)
 
 
 @bug(Property.MACHINES_EQUAL, seeds=5)
@@ -254,8 +254,8 @@ def command_is_applied_twice(patch: pytest.MonkeyPatch) -> None:
             original(executor, entries.part(last, 1), [commands[last]], 0.0, None)
         return results
 
-    original = applier._Executor._apply_each
-    patch.setattr(applier._Executor, "_apply_each", apply_each)
+    original = ReplayExecutor._apply_each
+    patch.setattr(ReplayExecutor, "_apply_each", apply_each)
 
 
 @bug(Property.LIVENESS, seeds=10, faults={"sync failure": 4.0})

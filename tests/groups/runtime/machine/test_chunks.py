@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from mosaik.errors import ApplyError
-from mosaik.groups.runtime.machine.apply import _Commands, _Executor
+from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines import ApplyContext, KeyValue, events
@@ -71,13 +72,11 @@ def random_log(rng: random.Random) -> list[bytes]:
 def replay(machine: KeyValue, payloads: list[bytes], sizes: Callable[[], int]) -> tuple[Any, ...]:
     """Return the results, the session table, and the state after every hundred entries."""
     table, indices = SessionTable(machine), list(range(len(payloads)))
-    executor = _Executor(machine, b"", MachineCode(machine), table)
-    entries = _Commands(1, 1, payloads, indices, indices)
+    executor = ReplayExecutor(machine, b"", MachineCode(machine), table)
+    entries = Commands(1, 1, payloads, indices, indices)
     results, states = list[Any](), list[Any]()
     while (done := len(results)) < len(payloads):
-        chunk: list[Any] = []
-        executor.apply(entries.part(done, min(sizes(), 100 - done % 100)), 1, inf, chunk, None)
-        results += chunk
+        results += executor.apply(entries.part(done, min(sizes(), 100 - done % 100)), 1, inf)
         if len(results) % 100 == 0:
             states.append((list(machine.snapshot()), machine.usage))
     return list(map(repr, results)), table.export(), states
@@ -133,9 +132,9 @@ def test_exception_among_plain_puts_fails_the_first_and_reports_no_result(
 
     original = SortedItems.put
     monkeypatch.setattr(SortedItems, "put", put)
-    machine, results = KeyValue(), list[Any]()
-    executor = _Executor(machine, b"", MachineCode(machine), SessionTable(machine))
-    entries = _Commands(7, 1, [encode(Put(key, b"")) for key in "abc"], [0] * 3, [0] * 3)
+    machine = KeyValue()
+    executor = ReplayExecutor(machine, b"", MachineCode(machine), SessionTable(machine))
+    entries = Commands(7, 1, [encode(Put(key, b"")) for key in "abc"], [0] * 3, [0] * 3)
     with pytest.raises(ApplyError) as raised:
-        executor.apply(entries, 1, inf, results, None)
-    assert (raised.value.index, results) == (7, [])
+        executor.apply(entries, 1, inf)
+    assert raised.value.index == 7

@@ -9,7 +9,8 @@ import pytest
 
 from mosaik.errors import CodecError, IdempotencyConflict
 from mosaik.groups.runtime.machine import idempotency, session_table
-from mosaik.groups.runtime.machine.apply import _Commands, _Executor
+from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord, KeysFull
 from mosaik.groups.runtime.machine.session_table import (
     CachedResult,
@@ -45,16 +46,14 @@ class Replica:
     def __init__(self) -> None:
         self.machine = Notes()
         self.table = SessionTable(self.machine)
-        self._executor = _Executor(self.machine, b"", MachineCode(self.machine), self.table)
+        self._executor = ReplayExecutor(self.machine, b"", MachineCode(self.machine), self.table)
         self.index = self.time_ms = 0
 
     def apply(self, payloads: list[bytes], times_ms: list[int]) -> list[Any]:
         results: list[Any] = []
-        entries = _Commands(self.index + 1, 1, payloads, [0] * len(payloads), times_ms)
+        entries = Commands(self.index + 1, 1, payloads, [0] * len(payloads), times_ms)
         while len(results) < len(payloads):
-            chunk: list[Any] = []
-            self._executor.apply(entries.part(len(results), 256), 1, float("inf"), chunk, None)
-            results += chunk
+            results += self._executor.apply(entries.part(len(results), 256), 1, float("inf"))
         self.index += len(payloads)
         return results
 

@@ -17,6 +17,7 @@ from mosaik.groups.runtime.requests.batching import (
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.queue import CommandQueue
 from mosaik.groups.runtime.requests.request import (
+    MAX_BATCH_COMMANDS,
     Request,
     resolve_each,
     resolve_whole,
@@ -83,8 +84,10 @@ class PipelineHarness:
         """Return the peer that a batch was sent to."""
         return next(leadership.peer for leadership, of, _ in self.leader.batches if of == token)
 
-    def accepted(self, token: int, *, first: int, term: int, applied: int) -> None:
-        self.in_flight.on_accepted(self._recipient(token), token, first, term, applied)
+    def accepted(
+        self, token: int, *, first: int, term: int, applied: int, count: int = MAX_BATCH_COMMANDS
+    ) -> None:
+        self.in_flight.on_accepted(self._recipient(token), token, first, term, count, applied)
 
     def refused(self, token: int, reason: str, *, retry: bool = False) -> None:
         self.in_flight.on_refused(self._recipient(token), token, reason, retry=retry)

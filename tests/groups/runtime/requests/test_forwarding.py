@@ -120,7 +120,7 @@ class Follower:
         for answer in self.bond.sent:
             if isinstance(answer, ForwardAccepted):
                 self.harness.in_flight.on_accepted(
-                    b"leader", answer.token, answer.first, answer.term, 0
+                    b"leader", answer.token, answer.first, answer.term, answer.count, 0
                 )
             else:
                 self.harness.in_flight.on_refused(b"leader", answer.token, answer.reason)

@@ -105,8 +105,10 @@ async def test_planted_bug_accepting_late_reply_rejects_applied_command() -> Non
     """The command may have been applied before the reply arrived, so `Offline` would be false."""
 
     class Hasty(InFlight):
-        def on_accepted(self, peer: bytes, token: int, first: int, term: int, applied: int) -> None:
-            super().on_accepted(peer, token, first, term, applied=first - 1)
+        def on_accepted(
+            self, peer: bytes, token: int, first: int, term: int, count: int, applied: int
+        ) -> None:
+            super().on_accepted(peer, token, first, term, count, applied=first - 1)
 
     harness = PipelineHarness(Hasty)
     one = harness.submit("one")
@@ -120,7 +122,7 @@ async def test_reply_from_peer_other_than_leader_is_ignored() -> None:
     harness = PipelineHarness()
     one = harness.submit("one")
     token = harness.send()
-    harness.in_flight.on_accepted(b"another peer", token, 3, 1, 2)
+    harness.in_flight.on_accepted(b"another peer", token, 3, 1, 1, 2)
     harness.in_flight.on_refused(b"another peer", token, "no")
     harness.apply(3, 1)
     assert outcome(one) is None
