@@ -82,6 +82,7 @@ nav:
           - how-to/monitor.md
           - how-to/use-the-dashboard.md
           - how-to/upgrade-an-application.md
+          - how-to/upgrade-from-0.9.md
           - how-to/change-timeouts.md
           - how-to/manage-snapshots.md
           - how-to/back-up-and-move.md

@@ -18,12 +18,12 @@ import msgspec
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
-from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.offline import open_offline
@@ -132,6 +132,7 @@ def rebind_store(
             )
         ref = _find_snapshot(store, old, machine, files) if old.group != identity.group else None
         if old.machine != identity.machine:
+            _require_same_kind(store, old, machine)
             _require_decodable(store, old, machine)
     manifest = Manifest(data_dir)
     is_renamed = (old.key, old.machine) != (identity.key, identity.machine)
@@ -166,6 +167,27 @@ def _node_store_url(url: str, peer: bytes) -> StorageURL:
     if parsed.scheme.rpartition("+")[2] not in _SERVER_SCHEMES or parsed.query.get("store"):
         return parsed
     return msgspec.structs.replace(parsed, query={**parsed.query, "store": short(peer)})
+
+
+def _require_same_kind(
+    store: Store, old: LogIdentity, machine: StateMachine[Any, Any, Any]
+) -> None:
+    """Reject a `Machine` for the log of a `StateMachine`, and the reverse."""
+    log = store.log(old)
+    if (first := log.get(log.hard_state.first_command)) is not None:
+        has_effects = split_effects(first.payload)[0] is not None
+    elif log.snapshot is not None:
+        has_effects = bool(log.snapshot.metadata.machine.defaults)  # of a Machine's attributes
+    else:
+        return
+    # In mosaik 0.9, both kinds wrote the same entries. The node checks such a log when it starts.
+    if log.hard_state.log_format and has_effects != (internals_of(machine).runner is not None):
+        kinds = ("StateMachine", "Machine")
+        raise ConfigError(
+            f"cannot rebind the log: a {kinds[has_effects]} wrote it, and {type(machine).__name__} is a "
+            f"{kinds[not has_effects]}. Only a Machine logs the effects of its commands. Check [group] "
+            "machine, or start a group with a new key and copy the data with queries and commands"
+        )
 
 
 def _require_decodable(

@@ -110,6 +110,7 @@ def as_new_replica(header: LogHeader, peer: bytes, replaces: bytes = b"") -> Log
         first_command=old.first_command,
         abandon=old.abandon,
         fenced=old.fenced,
+        log_format=old.log_format,
         abandoned=old.abandoned,
         acked_positions=tuple(
             (replica, seen) for replica, seen in old.acked_positions if replica.peer != peer

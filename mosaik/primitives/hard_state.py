@@ -19,6 +19,8 @@ C = TypeVar("C")
 #: The number of abandoned clusters that a store remembers, so that it can redirect their slow
 #: members.
 ABANDONED_KEPT: Final = 64
+#: The meaning of the entries that this release writes. That of mosaik 0.9 is 0.
+LOG_FORMAT: Final = 1
 
 
 class LogId(NamedTuple):
@@ -95,6 +97,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
             rollbacks.
         fenced: The index at which the replica's state differed from that of a majority of the
             voters, or 0. The replica still votes, but serves no state.
+        log_format: The `LOG_FORMAT` of the release that last ran on this log.
     """
 
     term: int = 0
@@ -111,6 +114,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     quarantine: bool = False
     acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
     fenced: int = 0
+    log_format: int = 0
 
 
 class WriteBatch(msgspec.Struct, Generic[C], frozen=True):

@@ -13,17 +13,21 @@ from mosaik.admin.inspect import select_groups
 from mosaik.admin.verify import PrunedRange, dump_log
 from mosaik.cli.options import data_dir_option, encryption_option, group_option, json_option
 from mosaik.cli.output import printable
-from mosaik.errors import CodecError
+from mosaik.errors import CodecError, Rejected
+from mosaik.machines.calls import preview, text_of
+from mosaik.machines.evaluation.effects import Effects, Status, decode_effects
+from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
 from mosaik.primitives.machine_record import machine_record_of
 from mosaik.primitives.membership import configuration_codec
-from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import list_groups
 from mosaik.storage.store.verify import Finding
 
 _PAYLOAD_CHARS: Final = 200
+_results: Final = ResultCodec([])
 
 
 @click.command()
@@ -47,8 +51,8 @@ def dump(
     """Print the entries in the store at URL, one per line.
 
     Payloads are decoded from MessagePack where possible, and otherwise shown in hex. Long ones are
-    shortened, except with --json, where each line is a JSON object. The output contains the application's
-    commands, so it may be sensitive.
+    shortened, except with --json, where each line is a JSON object. The command of a Machine is shown
+    with its outcome. The output contains the application's commands and results, so it may be sensitive.
 
     Exits with status 1 if an entry is corrupt.
     """
@@ -88,6 +92,8 @@ def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
     try:
         if (record := machine_record_of(item)) is not None:
             return {**fields, "payload": {"version": record.version, "schema": dict(record.schema)}}
+        if item.kind is EntryKind.MIGRATION:
+            return {**fields, "hex": item.payload.hex()}
         if (header := item.session) is not None:
             fields["session"] = {
                 **header._asdict(),
@@ -95,6 +101,8 @@ def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
                 "key": header.key.hex(),
                 "change": header.change.hex(),
             }
+        if outcome := _outcome(item.payload):
+            fields["outcome"] = outcome
         return {**fields, "payload": decode_payload(item.payload)}
     except ValueError:
         return {**fields, "hex": item.payload.hex()}
@@ -125,6 +133,8 @@ def format_payload(entry: Entry[Any], limit: int) -> str:
             text = _format_members(payload)
         elif (record := machine_record_of(entry)) is not None:
             text = f"machine version {record.version}"
+        elif entry.kind is EntryKind.MIGRATION:
+            text = f"{len(payload):,} bytes of changes"
         elif (header := entry.session) is None:
             text = _format_command(payload)
         elif header.op is SessionOp.COMMAND:
@@ -160,8 +170,39 @@ def decode_payload(payload: bytes) -> Any:
         raise ValueError(f"cannot convert the payload to JSON: {error}") from error
 
 
+def _outcome(payload: bytes) -> dict[str, Any]:
+    """Return the JSON fields of a command's effects, or none. Raise `ValueError` if they are malformed."""
+    encoded, submitted = split_effects(payload)
+    if encoded is None or command_of(submitted) is None:
+        return {}
+    if not encoded:
+        return {"status": "not_run"}
+    try:
+        effects = decode_effects(encoded)
+        result = _describe_result(effects)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise ValueError(f"cannot decode the effects: {error}") from error
+    return {"status": effects.status.name.lower(), "result": result, "events": len(effects.events)}
+
+
+def _describe_result(effects: Effects) -> str:
+    encoded = effects.result
+    if not isinstance(encoded, bytes):
+        return repr(encoded)
+    if effects.status is Status.TOO_NEW:
+        return encoded.decode()
+    result = _results.decode(encoded)
+    if isinstance(result, UnavailableResult):  # It holds a class of the application.
+        return f"<{len(encoded):,} bytes>"
+    return text_of(result) if isinstance(result, Rejected) else preview(result)
+
+
 def _format_command(payload: bytes) -> str:
-    return printable(json.dumps(decode_payload(payload), ensure_ascii=False, separators=(",", ":")))
+    text = json.dumps(decode_payload(payload), ensure_ascii=False, separators=(",", ":"))
+    if outcome := _outcome(payload):
+        # The status comes first, because a long line loses its end.
+        text = f"{outcome['status']} {text}"
+    return printable(f"{text} -> {outcome['result']}" if "result" in outcome else text)
 
 
 def _bytes_to_hex(value: object) -> str:

@@ -53,6 +53,7 @@ def rebind(
     Nodes with different group ids do not find each other.
 
     A snapshot keeps its contents, so a new state machine must be able to restore the old one's snapshots.
+    A Machine cannot take over the log of a StateMachine, nor the reverse.
     """
     arguments = {
         "network.data_dir": data_dir,

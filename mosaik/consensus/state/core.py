@@ -76,7 +76,14 @@ from mosaik.consensus.state.requests import (
 from mosaik.consensus.state.roles import CandidateState, FollowerState, LeaderState, RaftRole
 from mosaik.errors import InternalError
 from mosaik.primitives.entry import EntryKind
-from mosaik.primitives.hard_state import ABANDONED_KEPT, HardState, LogId, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import (
+    ABANDONED_KEPT,
+    LOG_FORMAT,
+    HardState,
+    LogId,
+    SnapshotRef,
+    WriteBatch,
+)
 from mosaik.primitives.membership import (
     BootstrapProposal,
     Configuration,
@@ -721,5 +728,6 @@ class Core:
             abandoned=tuple(self.abandoned.items()),
             quarantine=self.quarantined,
             fenced=self.fenced,
+            log_format=LOG_FORMAT,
             acked_positions=tuple(sorted(self.acked_positions.items())),
         )

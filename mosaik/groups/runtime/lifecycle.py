@@ -59,6 +59,7 @@ from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
+from mosaik.groups.runtime import old_log
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.earlier_cluster import search_database, search_snapshots
 from mosaik.groups.runtime.file_watch import FileWatch
@@ -321,6 +322,8 @@ class RunningGroup:
         try:
             if not self._served:
                 await require_stored_record(self.host.applier.code, opened)
+                if old_log.is_old(opened.recovered.hard_state):
+                    await self._adopt_old_log(opened)
                 if opened.store.keys and (archive := self._open_archive(opened)):
                     await archive.apply_keys(opened.recovered.snapshot)
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
@@ -370,6 +373,11 @@ class RunningGroup:
                 await self.snapshots.wait_idle()
             finally:
                 await opened.close()
+
+    async def _adopt_old_log(self, opened: OpenedLog) -> None:
+        if await old_log.adopt(self.host, opened, self._open_archive(opened)):
+            # Not before the group has a leader, so that the node can return to 0.9 until then.
+            self.snapshots.want(opened.recovered.last_id.index + 1)
 
     async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
         self.guard.earlier_cluster = await search_database(self.config, opened)
