@@ -39,7 +39,7 @@ if TYPE_CHECKING:
         GroupKey,
         SnapshotPolicy,
     )
-    from mosaik.machines import Machine, command, query
+    from mosaik.machines import Machine, Table, command, query
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
     from mosaik.primitives.encoding.records import Since
@@ -79,6 +79,7 @@ __all__ = [
     "Rejected",
     "IdempotencyConflict",
     "Since",
+    "Table",
     "SnapshotPolicy",
     "StorageError",
     "Term",
@@ -108,6 +109,7 @@ _HOMES = {
     "Index": _CURSOR,
     "IndexRange": _CURSOR,
     "Machine": _MACHINES,
+    "Table": _MACHINES,
     "Network": "mosaik.network",
     "Operator": "mosaik.client.operator",
     "PeerId": _DIGEST,

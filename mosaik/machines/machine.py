@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from functools import partial
-from itertools import chain
+from collections.abc import Iterable
+from inspect import getattr_static
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, Query, describe_misuse
+from mosaik.machines.context import ApplyContext, MachineContext
 from mosaik.machines.declarations.annotations import remember_scope
 from mosaik.machines.declarations.definition import Definition, declare_methods, is_mutable
-from mosaik.machines.declarations.emitter import Emitter, is_event_chunk
-from mosaik.machines.declarations.schedule import FireTimer, Schedule
-from mosaik.machines.state_machine import ApplyContext, Hasher, Internals, StateMachine
+from mosaik.machines.declarations.emitter import encode_event, is_event_chunk
+from mosaik.machines.declarations.schedule import TimerChanges
+from mosaik.machines.declarations.state import RUNNER, StateDescriptor
+from mosaik.machines.evaluation.runner import Runner
+from mosaik.machines.evaluation.transaction import Transaction
+from mosaik.machines.state_machine import Hasher, Internals, StateMachine
 from mosaik.machines.values.copying import copy_value
-from mosaik.machines.values.shapes import ATOMS
+from mosaik.machines.views.access import changed_by_query
 from mosaik.primitives.ids import Digest
 
 _SIGNATURE: Final = Digest("mosaik.Machine")
+#: The members of `StateMachine` that would bypass the rows.
+_FINAL: Final = ("apply", "apply_batch", "last_applied", "reset", "restore", "snapshot")
 
 
 class Machine(StateMachine[Command[Any], Query[Any], Any]):
@@ -42,9 +47,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     is the plain method. Callers receive copies of results, never the machine's own objects.
 
     Every annotated attribute that is not `ClassVar` or `Final` is state. Each instance gets its own
-    copy of the default, and `reset`, `snapshot` and `restore` cover it.
-    A restore rebuilds it exactly. For state that cannot be
-    declared, create it in `__init__` and override those three methods.
+    copy of the default. Only the leader runs a command, and the log holds the rows that it changed. A
+    `dict`, `set`, `deque` or `Table` has a row per element, and any other attribute is one row. A command
+    that raises changes nothing. For state that cannot be declared, write a `StateMachine`.
+
+    Once an instance has joined a group, its attributes are copies of the applied state outside commands
+    and queries, and cannot be assigned.
 
     The class statement takes two keywords, and a subclass inherits both:
 
@@ -59,12 +67,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     __name: ClassVar[str] = ""
     __version: ClassVar[int] = 1
     __definition: ClassVar[Definition]
-    __context: ApplyContext | None = None
-    __is_querying = False
-    __has_shared = False
-    __query_context: Callable[[], ApplyContext] | None = None
-    __events: Emitter
-    __timers: Schedule
+    _mosaik_runner: Runner
 
     def __init_subclass__(
         cls, *, name: str | None = None, version: int | None = None, **options: Any
@@ -82,11 +85,18 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             cls.__version = version
         remember_scope(cls)
         declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
+        for member in _FINAL:
+            if getattr(cls, member) is not getattr(Machine, member):
+                raise ConfigError(
+                    f"{cls.__name__} overrides {member}, but mosaik keeps the state of a Machine. "
+                    "Declare the state as attributes, or derive the class from StateMachine"
+                )
         bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
         cls.__definition = Definition(cls, bases, cls.__version)
-        if cls.restore is not Machine.restore:
-            # It may keep references into the state, such as an index, which would bypass a guard.
-            cls.__definition.state.guardable.clear()
+        for each, attribute in cls.__definition.state.attributes.items():
+            default = getattr_static(cls, each, attribute.initial())
+            if not isinstance(default, StateDescriptor):
+                setattr(cls, each, StateDescriptor(each, default))
         cls.__definition.require_no_later_fields()
         for base in cls.__bases__:
             if issubclass(base, Machine) and base.__name == cls.__name != "":
@@ -99,41 +109,37 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
             )
         self = super().__new__(cls)
-        vars(self).update(
-            _Machine__events=Emitter(), _Machine__timers=Schedule(), _Machine__has_shared=False
-        )
-        self.__definition.state.reset(vars(self))
+        vars(self)[RUNNER] = Runner(self, cls.__definition)
         return self
 
     def __init__(self) -> None:
         """Take no arguments. A subclass may take its settings."""
 
     def __getstate__(self) -> dict[str, Any]:
-        derived = [
-            f"_Machine__{it}" for it in ("context", "is_querying", "query_context", "has_shared")
-        ]
-        return {name: value for name, value in vars(self).items() if name not in derived}
+        """Return the settings, the attributes, and under one further name the timers and events."""
+        runner = self._mosaik_runner
+        state = {name: runner.peek(name) for name in self.__definition.state.attributes}
+        return {**vars(self), **state, RUNNER: runner.internal_chunks()}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        self.restore(state[RUNNER])
+        for name, value in state.items():
+            if name in self.__definition.state.attributes:
+                self._mosaik_runner.set(name, value)
+            elif name != RUNNER:
+                vars(self)[name] = value
 
     if not TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
 
         def __setattr__(self, name: str, value: Any) -> None:
-            attribute = self.__definition.state.attributes.get(name)
-            if self.__is_querying and attribute is not None:
-                raise ConfigError(
-                    f"a query assigned {type(self).__name__}.{name}, which would change only this "
-                    "replica; make the method a command"
-                )
-            if attribute is None:
-                self.__set_undeclared(name, value)
+            if name in self.__definition.state.attributes:
+                self._mosaik_runner.set(name, value)
             else:
-                self.__dict__[name] = attribute.stored(value) if attribute.set_type else value
+                self.__set_undeclared(name, value)
 
     def __set_undeclared(self, name: str, value: Any) -> None:  # pyright: ignore[reportUnusedFunction]  # see above
         cls = type(self)
-        if cls.restore is not Machine.restore:
-            is_lost = self.__context is not None and not hasattr(self, name)
-        else:
-            is_lost = self.__context is not None or is_mutable(value)
+        is_lost = self._mosaik_runner.current.transaction is not None or is_mutable(value)
         if is_lost and not isinstance(getattr(cls, name, None), property):
             raise ConfigError(
                 f"{cls.__name__}.{name} is not declared, so snapshots would omit it. Declare it in the "
@@ -143,8 +149,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         object.__setattr__(self, name, value)
 
     @property
-    def context(self) -> ApplyContext:
-        """The log position, log time and machine version of the command that is being applied.
+    def context(self) -> MachineContext:
+        """The log position, log time and machine version of the command that is running.
 
         A query gets the last applied position, and this node's estimate of the current log time. That
         advances in an idle group too, and is never before the time of an applied command.
@@ -152,22 +158,35 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         Raises:
             ConfigError: Neither a command nor a query is running.
         """
-        if self.__context is None and self.__is_querying and self.__query_context is not None:
-            vars(self)["_Machine__context"] = self.__query_context()
-        return self.__context or self.__require_command("context")
+        runner = self._mosaik_runner
+        if (transaction := runner.current.transaction) is None:
+            raise self.__outside_command("context")
+        if transaction.context is None:
+            if runner.query_context is None:
+                raise self.__outside_command("context")
+            transaction.context = runner.query_context()
+        cursor, time_ms, group, _, version, caller = transaction.context
+        return MachineContext(cursor, time_ms, group, version, caller)
 
-    def __require_command(self, member: str) -> ApplyContext:
-        if self.__is_querying and member != "context":
-            raise ConfigError(
-                f"a query called {type(self).__name__}.{member}, which would change only this "
-                "replica; make the method a command"
-            )
-        if self.__context is None:
-            raise ConfigError(
-                f"{type(self).__name__}.{member} works only while a command is applied. In a test, "
-                "run the command through mosaik.testing.MachineHarness"
-            )
-        return self.__context
+    def __outside_command(self, member: str) -> ConfigError:
+        return ConfigError(
+            f"{type(self).__name__}.{member} works only while a command is applied. In a test, "
+            "run the command through mosaik.testing.MachineHarness"
+        )
+
+    def __require_command(self, member: str) -> Transaction:
+        if (transaction := self._mosaik_runner.current.transaction) is None:
+            raise self.__outside_command(member)
+        if transaction.access.is_query:
+            raise changed_by_query(f"called {type(self).__name__}.{member}")
+        transaction.access.check()
+        return transaction
+
+    def __timers(self, member: str) -> TimerChanges:
+        transaction = self.__require_command(member)
+        if transaction.timers is None:
+            transaction.timers = TimerChanges(transaction.access.rows)
+        return transaction.timers
 
     def schedule(self, command: Command[Any], *, after: float, key: str) -> None:
         """From a command, start a timer that runs another command later.
@@ -184,33 +203,27 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
         Raises:
             CodecError: The command is not one of this machine.
-            ConfigError: No command is being applied, an argument is invalid, or all timers together
+            ConfigError: No command is running, an argument is invalid, or all timers together
                 would exceed 128 MiB. Each takes 128 bytes besides its key and command.
         """
-        context = self.__require_command("schedule()")
-        if type(self).last_applied is not Machine.last_applied:
-            raise ConfigError(
-                "a machine that overrides last_applied would lose timers at a restart"
-            )
-        encoded = self.__definition.encode_scheduled(command, context.version)
-        self.__timers.start(key, encoded, context.time_ms, after)
+        timers, context = self.__timers("schedule()"), self.context
+        # The copy has real containers in place of views.
+        encoded = self.__definition.encode_scheduled(copy_value(command), context.version)
+        timers.start(key, encoded, context.time_ms, after)
 
     def cancel(self, key: str) -> None:
         """From a command, remove the timer with this key if there is one. See `schedule`.
 
         Raises:
-            ConfigError: No command is being applied.
+            ConfigError: No command is running.
         """
-        self.__require_command("cancel()")
-        self.__timers.stage(key, None)
+        self.__timers("cancel()").stage(key, None)
 
     def emit(self, key: str, value: object = None) -> None:
         """Publish an event from a command. `mosaik.coordination.watch` delivers it.
 
         The machine keeps its newest 100,000 events, or 16 MiB of them, also in snapshots. The events
-        of a command that raises are discarded. Overrides of `reset`, `snapshot` and `restore` must
-        call the inherited methods, which cover the events and timers. If an event cannot be encoded or
-        exceeds 18 MiB, its command still succeeds. The node logs that, and watchers get `Compacted`.
+        of a command that raises are discarded.
 
         Args:
             key: The key by which watchers select the event, such as ``"seats/A1"``.
@@ -218,15 +231,35 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 encoded at once.
 
         Raises:
-            ConfigError: No command is being applied.
+            CodecError: The event cannot be encoded.
+            ConfigError: No command is running.
         """
-        self.__require_command("emit()")
-        self.__events.emit(key, value)
+        self.__require_command("emit()").events.append(encode_event(key, value))
 
     @property
     def event_revision(self) -> int:
-        """The revision of the newest event. A query may return it, for a watch to start from."""
-        return self.__events.history.revision
+        """The revision of the newest event. A query may return it, for a watch to start from.
+
+        In a command, it counts the events that the command has emitted so far.
+        """
+        if (transaction := self._mosaik_runner.current.transaction) is None:
+            return self._mosaik_runner.history.revision
+        return transaction.revision + len(transaction.events)
+
+    def migrate(self, version: int) -> None:
+        """Convert the state from `version - 1` to `version`. Optional.
+
+        The leader runs it on a worker thread, without a time limit, while commands wait. Its changes
+        appear together when the version comes into force. If it raises, the old version stays in force.
+        A new group starts with the state of version 1, and migrates it to each later version.
+        """
+
+    def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
+        """Invalidate the ids that an earlier cluster issued. Optional.
+
+        The leader runs it as it runs `migrate`, before the first command or query of a cluster. See
+        `StateMachine.on_new_cluster` for the arguments. An override need not call this method.
+        """
 
     # -- the StateMachine interface -----------------------------------------------------------------
 
@@ -256,51 +289,31 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     def _mosaik_internals(self) -> Internals:
         definition = self.__definition
-        cls = type(self)
-        is_standard = cls.snapshot is Machine.snapshot and cls.state_digest is Machine.state_digest
         return Internals(
             definition.required_version,
             definition.schema,
             definition.result_type,
             definition.state.default_fingerprints,
             definition.describe_types,
-            self.__events.history,
-            schedule=self.__timers,
-            state_layout=definition.state.layout,
+            self._mosaik_runner.history,
+            runner=self._mosaik_runner,
             is_event_chunk=is_event_chunk,
-            value_chunks=self.__value_chunks if is_standard else None,
-            has_shared=lambda: is_standard and self.__has_shared,
-            set_query_context=partial(vars(self).__setitem__, "_Machine__query_context"),
         )
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:
-        handler = self.__definition.commands.get(type(command))
-        if handler is None:
-            if not isinstance(command, FireTimer):
-                raise CodecError(f"{command!r} is not a command of {type(self).__name__}")
-            if (due := self.__timers.take(command, context.time_ms)) is not None:
-                self.apply(self.__definition.command_codec.decode(due), context)
-            return None
-        values: Any = self.__dict__
-        events, timers, state = self.__events, self.__timers, self.__definition.state
-        values["_Machine__context"] = context
-        try:
-            result = handler.run(self, command)
-            if type(result) not in ATOMS:
-                result = copy_value(result)
-            if events.pending:
-                events.publish()
-            if timers.staged:
-                timers.commit()
-        except BaseException:
-            events.pending.clear()
-            timers.discard()
-            raise
-        finally:
-            values["_Machine__context"] = None
-            if state.guardable:
-                state.guard_large_dicts(values)
-        return result
+        """Run a command and apply its effects, on an instance that has joined no group.
+
+        Raises:
+            ConfigError: The instance has joined a group, or a command is running.
+            Exception: What the command raised. It has changed nothing.
+        """
+        runner = self._mosaik_runner
+        if runner.query_context is not None or runner.current.transaction is not None:
+            raise ConfigError(
+                f"{type(self).__name__}.apply() would bypass the log. Pass the command to "
+                "execute() or, within a command, call its method"
+            )
+        return runner.execute(command, context)
 
     def query(self, query: Query[Any]) -> Any:
         handler = self.__definition.queries.get(type(query))
@@ -318,37 +331,23 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             raise CodecError(
                 f"{query!r} is not a query of {type(self).__name__}: {reason}"
             ) from error
-        vars(self)["_Machine__is_querying"] = True
-        try:
-            with self.__definition.state.keeping_keys(vars(self)):
-                return copy_value(handler.run(self, decoded))
-        finally:
-            vars(self).update(_Machine__is_querying=False, _Machine__context=None)
+        return self._mosaik_runner.query(handler.run, decoded)
 
     def reset(self) -> None:
         """Give every declared attribute its default, and discard the events and timers."""
-        self.__definition.state.reset(vars(self))
-        self.__events.history.clear()
-        self.__timers.clear()
+        self._mosaik_runner.reset()
 
     def snapshot(self) -> Iterable[bytes]:
-        """Capture the declared state, and return its chunks. An override may append further chunks."""
-        on_shared = partial(vars(self).__setitem__, "_Machine__has_shared", True)
-        chunks = self.__definition.state.snapshot(vars(self), lambda: self.__is_querying, on_shared)
-        return chain(self.__timers.snapshot(), self.__events.snapshot(), chunks)
-
-    def __value_chunks(self) -> Iterable[bytes]:
-        chunks = self.__definition.state.value_chunks(vars(self), lambda: self.__is_querying)
-        return chain(self.__timers.snapshot(), self.__events.snapshot(), chunks)
+        """Return the chunks of the rows, timers and events as they are now."""
+        return self._mosaik_runner.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the declared state. Given an iterator, it leaves any appended chunks in it."""
-        remaining = self.__events.restore(self.__timers.restore(chunks))
-        self.__definition.state.restore(vars(self), remaining)
+        """Replace the state. Given an iterator, it leaves any further chunks in it."""
+        self._mosaik_runner.restore(chunks)
 
     def state_digest(self) -> Hasher | None:
-        """Return a hasher for the declared state, or None if the class overrides `snapshot`."""
-        return blake3() if type(self).snapshot is Machine.snapshot else None
+        """Return a hasher for snapshots, whose bytes depend only on the log."""
+        return blake3()
 
 
 def _tuple_of(*types: Any) -> Any:

@@ -8,14 +8,14 @@ from functools import lru_cache, partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from mosaik.errors import Rejected
-from mosaik.machines.declarations.schedule import Schedule
+from mosaik.machines.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
+from mosaik.machines.evaluation.runner import Runner
 from mosaik.machines.events import EventHistory
 from mosaik.machines.values.copying import detach
 from mosaik.primitives.access import Caller
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
-from mosaik.primitives.position import Cursor
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -78,35 +78,6 @@ class Timers:
         return self.delays, self.clock
 
 
-class ApplyContext(NamedTuple):
-    """Information about the command being applied. It is the same on every node.
-
-    Attributes:
-        cursor: The term and index of the command's log entry.
-        time_ms: The log time of the entry, in Unix milliseconds. It follows the leader's wall
-            clock, advances by elapsed time while that clock is wrong, and never decreases. Use it
-            instead of reading a clock.
-        group: The group's id.
-        checksum: The entry's checksum, which also covers all earlier entries.
-        version: The machine version in force when the entry was appended. New code must give an
-            entry the meaning that it had in that version.
-        caller: The name in the credential of the client that sent the command, as a member verified
-            it. It is None for a member, a client with the group key, a timer and a query.
-    """
-
-    cursor: Cursor
-    time_ms: int
-    group: bytes
-    checksum: int = 0
-    version: int = 1
-    caller: str | None = None
-
-    @property
-    def log_id(self) -> LogId:
-        """The identity of the command's entry, for `StateMachine.last_applied`."""
-        return LogId(self.cursor.term, self.cursor.index, self.checksum)
-
-
 class Hasher(Protocol):
     """A hash in progress, such as `hashlib.sha256()`. See `StateMachine.state_digest`."""
 
@@ -141,8 +112,9 @@ class Internals(NamedTuple):
         event_history: The events that `Group.read_events` serves. They are part of the state. This
             and `leader_timers` are the same objects for the life of the machine.
         leader_timers: The timers for which the leader proposes commands.
-        schedule: The timers of a `Machine`, which run on log time. It too is always the same object.
-        set_query_context: Receives the function that returns the context for a query.
+        runner: Runs the code of a `Machine`, and applies its effects. It too is always the same object.
+        set_query_context: Receives the function that returns the context for a query. A `Machine`
+            gets it through `Runner.join` instead.
         authorize: Raises `PermissionDenied` for a command, query or event request that a caller may
             not make, although its role allows that kind of request. It does not read the state.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
@@ -150,9 +122,6 @@ class Internals(NamedTuple):
         state_layout: Describes what the bytes of a snapshot depend on, besides the state and the
             version. Members compare their digests only if it is equal.
         is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
-        value_chunks: Replaces `snapshot` where the chunks are only hashed. They do not depend on
-            which objects are shared.
-        has_shared: Returns True once the bytes of a snapshot have depended on that.
     """
 
     required_version: Callable[[Any], int]
@@ -162,14 +131,12 @@ class Internals(NamedTuple):
     state_types: Callable[[], Mapping[str, str]] = dict
     event_history: EventHistory | None = None
     leader_timers: Timers | None = None
-    schedule: Schedule | None = None
+    runner: Runner | None = None
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
     authorize: Callable[[Caller, object], None] = _refuse_prefixes
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
     state_layout: Callable[[], str] = str
     is_event_chunk: Callable[[bytes], bool] = lambda _: False
-    value_chunks: Callable[[], Iterable[bytes]] | None = None
-    has_shared: Callable[[], bool] = bool
 
 
 @lru_cache(maxsize=256)

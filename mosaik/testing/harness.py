@@ -8,6 +8,7 @@ from mosaik.errors import SCHEMA_REMEDY, ConfigError, Rejected, VersionNotInForc
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Returning, preview
 from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
@@ -23,19 +24,21 @@ T = TypeVar("T")
 _Factory = Callable[[], StateMachine[Any, Any, Any]]
 
 _START_MS: Final = 1_700_000_000_000
-_TIMERS: Final = "_Machine__timers"
 
 
 class StateChanged(AssertionError):
-    """A query, or a command that raised `Rejected`, changed the machine's state."""
+    """A query, or a command that raised `Rejected`, changed the state of a `StateMachine`."""
 
 
 class MachineHarness(Generic[C, Q, R]):
     """Runs a state machine as a group would, and checks it after every call.
 
-    Commands pass through the real codec and the version check. Each is also applied to a second
-    machine, which is restored from a snapshot just before if the machine supports snapshots. The two
-    must agree. The checks read the whole state, so keep it small.
+    Commands pass through the real codec and the version check. The state and the results of a `Machine`
+    are encoded as in a group, and there is no time limit.
+
+    A `StateMachine` must be deterministic, so each of its commands is also applied to a second machine,
+    which is restored from a snapshot just before if it supports snapshots. The two must agree. These
+    checks read the whole state, so keep it small.
 
     Args:
         factory: Returns a new machine on each call, such as the class of a `Machine`.
@@ -55,6 +58,8 @@ class MachineHarness(Generic[C, Q, R]):
         self.time_ms = _START_MS
         self._index = 0
         self._load(factory)
+        if self._runner is not None:
+            self._runner.start_cluster(0)
         self.upgrade(version)
 
     def _load(self, factory: _Factory) -> None:
@@ -68,7 +73,11 @@ class MachineHarness(Generic[C, Q, R]):
         self._twin.reset()
         self._codec = CommandCodec(self.machine)
         self._decode = Codec[Any](self.machine.command_type).decode
-        internals_of(self.machine).set_query_context(self._context)
+        internals = internals_of(self.machine)
+        internals.set_query_context(self._context)
+        self._runner = internals.runner
+        if self._runner is not None:
+            self._runner.join(self._context, Budget)
 
     def _apply(self, machine: Any, payload: bytes, context: ApplyContext) -> Any:
         (result,) = machine.apply_batch([(self._decode(payload), context)])
@@ -96,6 +105,20 @@ class MachineHarness(Generic[C, Q, R]):
         self._require_in_force(self._decode(payload))  # It may hold the value of an enum member.
         self._index += 1
         context = self._context()
+        if self._runner is None:
+            return self._replay(command, payload, context)
+        try:
+            return self._isolated(self._runner.execute, self._decode(payload), context)
+        except Exception as error:  # Application code may raise anything.
+            if not isinstance(error, Rejected):
+                error.add_note(
+                    f"In a group, {preview(command)} would raise CommandFailed and change nothing. "
+                    "To refuse a command, raise mosaik.Rejected."
+                )
+            raise
+
+    def _replay(self, command: Any, payload: bytes, context: ApplyContext) -> Any:
+        """Apply the command of a `StateMachine` to both replicas, and compare them."""
         if self.machine.supports_snapshots:
             self._twin = self._factory()
             self._twin.restore(iter(list(self.machine.snapshot())))
@@ -104,13 +127,11 @@ class MachineHarness(Generic[C, Q, R]):
             result = self._isolated(self._apply, self.machine, payload, context)
         except Exception as error:  # Application code may raise anything.
             error.add_note(
-                f"In a group, {preview(command)} would raise CommandFailed and make every node rebuild "
-                "its state, or stop a node that cannot. To refuse a command, raise mosaik.Rejected."
+                f"In a group, {preview(command)} would stop every node that applies it. "
+                "To refuse a command, raise mosaik.Rejected."
             )
             raise
         if isinstance(result, Rejected):
-            if isinstance(command, FireTimer):  # A refused command still uses up its timer.
-                before[_TIMERS] = _state_of(self.machine)[_TIMERS]
             self._require_unchanged(before, f"{preview(command)} raised {result!r}, but")
         other = self._isolated(self._apply, self._twin, payload, context)
         differing = _differing(_state_of(self.machine), _state_of(self._twin))
@@ -135,6 +156,8 @@ class MachineHarness(Generic[C, Q, R]):
             StateChanged: The query changed the state.
         """
         self._require_in_force(query)
+        if self._runner is not None:
+            return self._isolated(self.machine.query, query)
         before = _state_of(self.machine)
         try:
             return self._isolated(self.machine.query, query)
@@ -143,9 +166,8 @@ class MachineHarness(Generic[C, Q, R]):
 
     def advance(self, seconds: float) -> None:
         """Let log time pass, and fire each timer at its due time. Only `Rejected` is not raised."""
-        end, schedule = self.time_ms + round(seconds * 1000), internals_of(self.machine).schedule
-        while schedule is not None and schedule.queue and schedule.queue[0].due_ms <= end:
-            timer = schedule.queue[0]
+        end, runner = self.time_ms + round(seconds * 1000), self._runner
+        while runner is not None and (timer := runner.next_timer()) and timer.due_ms <= end:
             self.time_ms = max(self.time_ms, timer.due_ms)
             fire: Any = FireTimer(timer.key)
             with suppress(Rejected):
@@ -163,6 +185,12 @@ class MachineHarness(Generic[C, Q, R]):
             raise ConfigError(
                 f"version must be from {self.version} to {self.machine.version}, not {target}"
             )
+        if (runner := self._runner) is not None:
+            draft = runner.fork()
+            for part in self._isolated(runner.prepare, draft, self._context(), target, Budget()):
+                runner.stage(part)
+            runner.commit_staged()
+            self.version = target
         while self.version < target:
             self.version += 1
             self.machine.migrate(self.version)

@@ -27,9 +27,10 @@ from mosaik.machines.declarations.annotations import (
 )
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.declarations.schedule import FireTimer
-from mosaik.machines.declarations.state import Attribute, DeclaredState
+from mosaik.machines.declarations.state import Attribute, DeclaredState, StateDescriptor
 from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
 from mosaik.machines.values.sets import stable_set_type
+from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
@@ -124,7 +125,7 @@ class Definition:
         self.command_type: Final = _union([*self.commands, FireTimer])
         self.query_type: Final = _union([*self.queries])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
-        self.state: Final = DeclaredState(self._name, self._attributes(bases, members))
+        self.state: Final = DeclaredState(self._attributes(bases, members))
 
     def _handler(self, method: Method, where: str) -> Handler:
         if method.since > self._version:
@@ -152,7 +153,7 @@ class Definition:
         return Codec(self.command_type, strict=True)
 
     def encode_scheduled(self, command: object, version: int) -> bytes:
-        """Encode a timer's command alike on every replica, and check that `version` can run it."""
+        """Encode a timer's command, and check that `version` can run it."""
         try:
             # An inherited method builds the call of its own class, which a subclass may have extended.
             is_own = type(command) in self.commands
@@ -229,14 +230,17 @@ class Definition:
                 where = f"{self._name}.{name}"
                 if _is_constant(annotation):
                     continue
-                if name not in members:
+                of = evaluate(annotation, base, where)
+                if name not in members and class_in(of) is not Table:
                     raise ConfigError(
                         f"{where} has no default. Give it its value in the empty state, or annotate "
                         "it as Final if it is a setting that __init__ assigns"
                     )
-                of = evaluate(annotation, base, where)
                 require_supported(of, where, require_storable_state)
-                attributes[name] = Attribute(where, of, members[name])
+                default = members.get(name, {})
+                if isinstance(default, StateDescriptor):
+                    default = default.default
+                attributes[name] = Attribute(where, of, default)
         return attributes
 
 

@@ -194,11 +194,11 @@ def command(
 @overload
 def command(*, name: str | None = None, since: int = 1) -> _CommandDecorator: ...
 def command(method: Any = None, /, *, name: str | None = None, since: int = 1) -> Any:
-    """Declare a method of a `Machine` as a command, which every member applies in log order.
+    """Declare a method of a `Machine` as a command, which the leader runs. The log holds its effects.
 
-    The method must be deterministic, and its arguments and result must be annotated. It refuses a
-    command by raising `Rejected` before it changes any state. Any other exception is a bug, and
-    the caller gets `CommandFailed`.
+    Its arguments and result must be annotated. It may run again after a change of leader, so it must
+    do no I/O. It refuses a command by raising `Rejected`. Any other exception is a bug, and the caller
+    gets `CommandFailed`. Either way, the command changes nothing.
 
     Args:
         method: The method, when the decorator is used without arguments.

@@ -2,30 +2,25 @@
 
 Theory of operation
 -------------------
-The timers are replicated state, and only log entries change them. The leader proposes a `FireTimer` when it
-expects the earliest timer to be due. Each replica then decides for itself, from the entry's log time: if
-that timer is the earliest and is due, the replica removes it and runs its command. Any other `FireTimer` does
-nothing. So a timer fires once, in order and never early, even if entries are repeated.
+The timers are rows, sorted by due time and key. The leader proposes a `FireTimer` when it expects the earliest
+timer to be due, and decides from the entry's log time when it runs that: if the timer is the earliest and is
+due, the leader removes it and runs its command. Any other `FireTimer` does nothing. So a timer fires once, in
+order and never early, even if it is proposed twice.
 
-A command's own changes are staged, and take effect only if it returns. A timer is removed before its command
-runs, so a command that raises does not fire again.
-
-In a snapshot, the timers come first and start with a byte that no attribute's name has. A machine without
-timers writes nothing.
+A command's own changes are staged, and take effect only if it returns. A timer's removal is an effect in any
+case, so a command that raises does not fire again.
 """
 
-from collections.abc import Iterable, Iterator
-from itertools import chain
+from collections.abc import Iterator
 from math import ceil
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
-from sortedcontainers import SortedList
 
 from mosaik.errors import ConfigError
 from mosaik.machines.calls import Command
 from mosaik.machines.declarations.methods import NAME_FIELD
-from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
+from mosaik.machines.rows.store import DEFINE, DELETE, INDEXED, PUT, VALUE, Change, Rows
 from mosaik.primitives.entry import InternalCommand
 
 #: The limit for all timers. Each counts with its key, its command and `_OVERHEAD` bytes.
@@ -34,7 +29,8 @@ _OVERHEAD: Final = 128
 _MAX_KEY: Final = 1024
 #: About 300 years, in seconds.
 _MAX_DELAY: Final = 1e10
-_MARK: Final = b"\0timers"
+_TIMERS: Final = "@timers"
+_TIMER_BYTES: Final = "@timer_bytes"
 
 
 class FireTimer(
@@ -63,17 +59,43 @@ def _size(timer: Timer | None) -> int:
     return 0 if timer is None else _OVERHEAD + len(timer.key.encode()) + len(timer.command)
 
 
-class Schedule:
-    """A machine's timers, by key and as a `queue` in firing order.
+def _place(timer: Timer) -> bytes:
+    return timer.due_ms.to_bytes(8) + timer.key.encode()
 
-    `staged` has the changes of the command that is being applied. None cancels a timer.
-    """
 
-    def __init__(self) -> None:
-        self.timers: Final[dict[str, Timer]] = {}
-        self.queue: Final[SortedList[Timer]] = SortedList()
-        self.staged: Final[dict[str, Timer | None]] = {}
-        self._bytes = self._staged_bytes = 0
+def _timer(place: bytes, key: Any, command: Any) -> Timer:
+    return Timer(int.from_bytes(place[:8]), key, command)
+
+
+def timers_in(rows: Rows) -> Iterator[Timer]:
+    """Yield the timers in firing order."""
+    if (timers := rows.collections.get(_TIMERS)) is not None:
+        for columns in timers.scan():
+            yield from map(_timer, *columns)
+
+
+def first_timer(rows: Rows) -> Timer | None:
+    """Return the timer that fires next."""
+    return next(timers_in(rows), None) if _TIMERS in rows.collections else None
+
+
+def find_timer(rows: Rows, key: str) -> Timer | None:
+    """Return the timer with a key."""
+    timers = rows.collections.get(_TIMERS)
+    if timers is None or (place := timers.find(key)) is None:
+        return None
+    row = timers.get(place)
+    assert row is not None
+    return _timer(place, *row)
+
+
+class TimerChanges:
+    """The timers that one command starts and cancels."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows: Final = rows
+        self._staged: Final[dict[str, Timer | None]] = {}
+        self._bytes: int = rows.value(_TIMER_BYTES, 0)
 
     def start(self, key: object, command: bytes, now_ms: int, after: object) -> None:
         """Stage a timer. Raise `ConfigError` if it exceeds a limit."""
@@ -86,62 +108,25 @@ class Schedule:
         self.stage(key, Timer(now_ms + max(1, ceil(round(after * 1000, 3))), key, command))
 
     def stage(self, key: str, timer: Timer | None) -> None:
-        growth = _size(timer) - _size(self.staged.get(key, self.timers.get(key)))
-        if self._bytes + self._staged_bytes + growth > _MAX_BYTES:
+        """Replace the timer with a key. None cancels it."""
+        growth = _size(timer) - _size(self._staged.get(key, find_timer(self._rows, key)))
+        if self._bytes + growth > _MAX_BYTES:
             raise ConfigError(
-                f"the machine's {len(self.timers):,} timers have reached the limit of "
-                f"{_MAX_BYTES >> 20} MiB. Cancel some, or pass ids instead of large arguments"
+                f"the machine's timers have reached the limit of {_MAX_BYTES >> 20} MiB. Cancel "
+                "some, or pass ids instead of large arguments"
             )
-        self._staged_bytes += growth
-        self.staged[key] = timer
+        self._bytes += growth
+        self._staged[key] = timer
 
-    def commit(self) -> None:
-        for key, timer in self.staged.items():
-            self._replace(key, timer)
-        self.discard()
-
-    def discard(self) -> None:
-        self.staged.clear()
-        self._staged_bytes = 0
-
-    def _replace(self, key: str, timer: Timer | None) -> None:
-        if (old := self.timers.pop(key, None)) is not None:
-            self.queue.remove(old)
-        if timer is not None:
-            self.timers[key] = timer
-            self.queue.add(timer)
-        self._bytes += _size(timer) - _size(old)
-
-    def take(self, fire: FireTimer, time_ms: int) -> bytes | None:
-        """Remove the timer that an entry fires, and return its command. Return None if it fires none."""
-        timer = self.timers.get(fire.key)
-        if timer is None or timer.due_ms > time_ms or timer != self.queue[0]:
-            return None
-        self._replace(fire.key, None)
-        return timer.command
-
-    def clear(self) -> None:
-        self.timers.clear()
-        self.queue.clear()
-        self._bytes = 0
-
-    def snapshot(self) -> Iterable[bytes]:
-        """Copy the timers now, and return their chunks."""
-        timers = list(self.timers.values())
-        return (
-            chain([b"%b%d" % (_MARK, len(timers))], encode_records(drain(timers))) if timers else ()
-        )
-
-    def restore(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Replace the timers with those of a snapshot, and return the remaining chunks."""
-        self.clear()
-        remaining = iter(chunks)
-        if (first := next(remaining, None)) is None:
-            return remaining
-        if not first.startswith(_MARK):
-            return chain([first], remaining)
-        for timer in chain.from_iterable(
-            decode_records(remaining, Timer, int(first[len(_MARK) :]))
-        ):
-            self._replace(timer.key, timer)
-        return remaining
+    def changes(self) -> list[Change]:
+        changes: list[Change] = []
+        for key, timer in self._staged.items():
+            if (old := find_timer(self._rows, key)) is not None:
+                changes.append((DELETE, _TIMERS, _place(old)))
+            if timer is not None:
+                changes.append((PUT, _TIMERS, _place(timer), timer.key, timer.command))
+        if changes and _TIMERS not in self._rows.heads:
+            changes.insert(0, (DEFINE, _TIMERS, INDEXED, None))
+        if self._bytes != self._rows.value(_TIMER_BYTES, 0):
+            changes.append((DEFINE, _TIMER_BYTES, VALUE, self._bytes))
+        return changes

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, get_args, get_ori
 import msgspec
 
 from mosaik.errors import CodecError
+from mosaik.machines.values.keys import has_places
 from mosaik.machines.values.shapes import (
     ATOMS,
     STANDARD,
@@ -26,6 +27,7 @@ from mosaik.machines.values.shapes import (
     cached_properties,
     shape_of,
 )
+from mosaik.machines.values.table import Table
 from mosaik.machines.values.unknown import Unknown
 from mosaik.primitives.encoding.annotations import (
     annotations_within,
@@ -41,7 +43,6 @@ from mosaik.primitives.encoding.records import (
     fields_of,
     is_model,
     is_record,
-    post_init_of,
 )
 from mosaik.primitives.encoding.wire_type import validated_class
 
@@ -104,7 +105,7 @@ def require_storable(of: Any) -> None:
 
 
 def require_storable_state(of: Any) -> None:
-    """Do `require_storable`, and refuse the caches that a query could fill on one replica alone."""
+    """Do `require_storable`, and refuse the caches by which reading a value would change it."""
     require_storable(of)
     for _, _, cls in _classes_within(of):
         shape = shape_of(cls) if is_record(cls) else None
@@ -113,7 +114,7 @@ def require_storable_state(of: Any) -> None:
         if shape.is_mutable or not all(is_immutable(each.annotation) for each in fields_of(cls)):
             raise CodecError(
                 f"{cls.__name__}.{cached[0]} is a cached_property of a class whose values can change, so "
-                "replicas would keep different values; make it a property"
+                "a stale value could be saved; make it a property"
             )
 
 
@@ -135,6 +136,11 @@ def _unstorable(part: Any, cls: Any) -> str:
             f"{cls.__module__}.{cls.__qualname__} cannot be saved; use a dataclass, a standard "
             "container, or the text, number or bytes that it can be made from"
         )
+    if cls is Table and get_args(part) and not has_places(get_args(part)[0]):
+        return (
+            "the keys of a Table must be text, bytes, numbers, UUIDs, dates, members of one enum, "
+            "or tuples of them; for a time, use its timestamp"
+        )
     if is_keyed and get_args(part):
         key = shape_of(each) if isinstance(each := class_in(get_args(part)[0]), type) else None
         if key is not None and key.is_mutable:
@@ -150,17 +156,11 @@ def is_immutable(of: Any) -> bool:
         shape = shape_of(cls)
         if shape is None or shape.is_mutable or (cls in _CONTAINERS and not get_args(part)):
             return False
-        if _has_hidden_attributes(cls):
+        if is_model(cls) and (
+            cls.__private_attributes__ or cls.model_config.get("extra") == "allow"
+        ):
             return False
     return True
-
-
-def _has_hidden_attributes(cls: Any) -> bool:
-    """Return True if the instances of a frozen class may have attributes that no annotation shows."""
-    if is_model(cls):
-        return bool(cls.__private_attributes__ or cls.model_config.get("extra") == "allow")
-    code = getattr(post_init_of(cls), "__code__", None)
-    return code is not None and not {"__setattr__", "__dict__", "vars"}.isdisjoint(code.co_names)
 
 
 @lru_cache(maxsize=1024)
@@ -175,14 +175,6 @@ def has_identity(cls: Any) -> bool:
         return shape is not None and shape.is_mutable
     inner = {each for field in fields_of(cls) for _, _, each in _classes_within(field.annotation)}
     return cls in inner or any(it is not None and it.is_mutable for it in map(shape_of, inner))
-
-
-@lru_cache(maxsize=1024)
-def is_immutable_class(cls: Any) -> bool:
-    """Return True if the instances of a class hold nothing mutable, if its annotations are true."""
-    if cls in ATOMS or ((shape := shape_of(cls)) is not None and shape.is_scalar):
-        return True
-    return is_record(cls) and not _unstorable(cls, cls) and is_immutable(cls)
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
@@ -282,11 +274,17 @@ class Classes:
                     self._declared[each] = None
                     self._headers, self._layouts = {}, {}
 
-    def describe(self) -> str:
-        """Return what headers say about the declared classes. It can change without a new version."""
-        return repr(
-            sorted((self._name(it), _field_names(it), has_identity(it)) for it in self._declared)
-        )
+    def is_current(self, encoded: bytes) -> bool:
+        """Return True if a value that is read with this header is certain to be written as it was."""
+        layout = self.layout(encoded)
+        cls = layout.shape.cls
+        if isinstance(layout.shape, _Factory):
+            return encoded == self.factory_header(cls)
+        if layout.added or layout.removed or getattr(cls, "__private_attributes__", None):
+            return False
+        if issubclass(cls, Enum) and layout.names[0] not in cls.__members__:
+            return False
+        return encoded == self.header(cls, layout.names)
 
     def header(self, cls: Any, names: Names, omitted: Names = ()) -> bytes:
         """Return the encoded header of values with these parts. `omitted` fields are not mentioned."""
@@ -298,7 +296,7 @@ class Classes:
             encoded = _encode_header(Header(name, module, fields, names, has_identity(cls)))
             if self.layout(encoded).shape.cls is not cls:
                 raise UnsupportedValue(f"two classes are named {cls.__qualname__}; rename one")
-            _remember(self._headers, key, encoded)
+            remember(self._headers, key, encoded)
         return encoded
 
     def factory_header(self, factory: Any) -> bytes:
@@ -329,7 +327,7 @@ class Classes:
     def layout(self, encoded: bytes) -> Layout:
         """Return a header's layout. Raise `UnsupportedValue` unless exactly one declared class matches."""
         if (layout := self._layouts.get(encoded)) is None:
-            layout = _remember(self._layouts, encoded, self._layout(_decode_header(encoded)))
+            layout = remember(self._layouts, encoded, self._layout(_decode_header(encoded)))
         return layout
 
     def _layout(self, header: Header) -> Layout:
@@ -369,7 +367,8 @@ class Classes:
         return found[0]
 
 
-def _remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:
+def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:
+    """Add a small value to a cache of bounded size, and return it."""
     if len(cache) >= _MAX_LAYOUTS:
         cache.clear()
     cache[key] = value

@@ -39,6 +39,8 @@ def copy_value(value: Any) -> Any:
         return copies[id(value)]
     stack: list[tuple[Shape, Names, Any, Any, list[Any]]] = []
     shape, names, empty, parts = started
+    # A view creates its parts on demand. They must live, so that no later part gets their `id`.
+    originals = [parts]
     remaining, done = iter(parts), list[Any]()
     while True:
         for part in remaining:
@@ -49,6 +51,7 @@ def copy_value(value: Any) -> Any:
             else:
                 stack.append((shape, names, empty, remaining, done))
                 shape, names, empty, parts = started
+                originals.append(parts)
                 remaining, done = iter(parts), []
                 break
         else:

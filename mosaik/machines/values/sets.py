@@ -1,12 +1,14 @@
-"""Sets that are iterated in the same order on every replica.
+"""Real sets that are iterated in sorted order, as the view of a set is.
 
-The order of a built-in set depends on the process's hash seed and on the set's history. A command
-that loops over one, or pops from it, would make the replicas diverge.
+They hold a set attribute that has no rows: one that was just assigned, one whose items are records, and that
+of a machine in no group. Saved values name these classes.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, Final
 
+from mosaik.machines.values.keys import UnsupportedKey, place_of
 from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 
@@ -14,6 +16,8 @@ _codec: Final[Codec[Any]] = PlainCodec(Any)
 
 
 def _encode(item: Any) -> bytes:
+    with suppress(UnsupportedKey):
+        return place_of(item)
     try:
         return _codec.encode_canonical(item)
     except (OverflowError, UnicodeEncodeError):  # State may hold what no command can.

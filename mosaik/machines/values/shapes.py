@@ -18,7 +18,7 @@ from copy import deepcopy
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from inspect import signature
 from typing import Any, Final, Generic
 from uuid import UUID
@@ -27,8 +27,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from mosaik.errors import CodecError
-from mosaik.machines.values.guarded import GUARDED
 from mosaik.machines.values.sets import StableFrozenSet, StableSet
+from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.records import (
     CACHED_HASH,
     caches_hash,
@@ -83,6 +83,12 @@ class Shape:
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
         """Return the value with these parts. A mutable value is built in `empty`, from `new`."""
         return tuple.__new__(self.cls, parts)
+
+    def builder(self, names: Names) -> Callable[[list[Any]], Any]:
+        """Return a function that builds a value from parts that do not refer to it."""
+        if self.is_mutable:
+            return lambda parts: self.build(self.new(), names, parts)
+        return partial(self.build, None, names)
 
     def hashed(self, parts: Sequence[Any]) -> int:
         """Return how many of the first parts are keys."""
@@ -148,6 +154,8 @@ class _Set(Shape):
         self.is_mutable = issubclass(cls, set)
 
     def split(self, value: Any) -> Split:
+        if self.cls is set:
+            return (), list(value)  # It may be a view.
         base: Any = set if self.is_mutable else frozenset
         return (), list(base.__iter__(value))  # A stable set would sort its items at once.
 
@@ -186,7 +194,7 @@ class _Dict(Shape):
 
     def split(self, value: Any) -> Split:
         _require_no_attributes(value)
-        parts = [*self.cls.keys(value), *self.cls.values(value)]
+        parts = [*value, *value.values()]
         if self.cls is defaultdict:
             parts.append(value.default_factory)
         return (), parts
@@ -253,6 +261,18 @@ class _Object(Shape):
             else:
                 slots[name].__set__(value, set(part) if name == FIELDS_SET else part)
         return value
+
+    def builder(self, names: Names) -> Callable[[list[Any]], Any]:
+        if type(self) is not _Object or self._slots or self._caches_hash or not self._has_dict:
+            return partial(self.build, None, names)
+        cls, new = self.cls, object.__new__
+
+        def build(parts: list[Any]) -> Any:
+            value = new(cls)
+            value.__dict__.update(zip(names, parts))  # noqa: B905 - a keyword adds a third to the time
+            return value
+
+        return build
 
 
 class _Model(_Object):
@@ -357,7 +377,7 @@ _STANDARD: Final = (
     *map(_List, (list, bytearray)),
     _Deque(deque),
     *map(_Set, (set, frozenset, StableSet, StableFrozenSet)),
-    *map(_Dict, (dict, OrderedDict, defaultdict, Counter)),
+    *map(_Dict, (dict, OrderedDict, defaultdict, Counter, Table)),
     *map(_clock, (datetime, time)),
     *(_Scalar(cls, _reduced) for cls in (timedelta, timezone, Decimal, msgspec.msgpack.Ext)),
     *(_Scalar(cls, lambda it: (bytes(it),), cls.from_bytes) for cls in (Digest, PeerId)),
@@ -369,11 +389,7 @@ _STANDARD: Final = (
 )
 #: The shapes that need no declaration, by the names under which snapshots hold them.
 STANDARD: Final = {shape.cls.__name__: shape for shape in _STANDARD}
-#: A guard is no part of the state, so a guarded dict is saved and copied as an ordinary one.
-_BY_CLASS: Final[dict[type, Shape]] = {
-    **{shape.cls: shape for shape in _STANDARD},
-    **{guarded: STANDARD[cls.__name__] for cls, guarded in GUARDED.items()},
-}
+_BY_CLASS: Final[dict[type, Shape]] = {shape.cls: shape for shape in _STANDARD}
 
 
 @lru_cache(maxsize=1024)

@@ -13,8 +13,7 @@ The writer walks a value depth first and emits one token for each value that it 
 A chunk is a MessagePack array of tokens, and may end anywhere in a value. Neither side recurses, and no
 step handles more than a few thousand tokens, so a thread that runs them never stalls the event loop.
 
-Equal states give equal chunks in every process, because the items of a set are sorted. A hash of the
-chunks is therefore a digest of the live state, including which objects are shared. `hashing` ignores that.
+Equal values give equal tokens in every process, because the items of a set are sorted.
 
 A field that is marked with `Since` is left out while it has its default, so that older code can read
 the stream. The reader gives a field that the writer did not mention its default.
@@ -24,19 +23,18 @@ from __future__ import annotations
 
 import heapq
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from functools import lru_cache
 from itertools import zip_longest
 from operator import eq, length_hint
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.msgpack import Ext
 
 from mosaik.errors import CodecError
-from mosaik.machines.values.capture import Capture, release
-from mosaik.machines.values.classes import Classes, Layout, has_identity, is_immutable_class
+from mosaik.machines.values.classes import Classes, Layout, has_identity
 from mosaik.machines.values.shapes import (
     ATOMS,
     FIELDS_SET,
@@ -59,9 +57,23 @@ _LARGE_INT, _SURROGATES = 1, 2
 _OMITTED: Final = -1
 _ROOT: Final = Shape(tuple)
 
-#: A value whose parts are being written: its shape, names and parts, the position of the next part,
-#: and the number of leading parts that must be immutable.
-_Frame = tuple[Shape, Names, Sequence[Any], int, int]
+
+class _Frame(NamedTuple):
+    """A value whose parts are being written. The next one is `at`, and the first `hashed` are keys."""
+
+    shape: Shape
+    names: Names
+    parts: Sequence[Any]
+    at: int
+    hashed: int
+
+
+class _Description(NamedTuple):
+    """What the writer needs to know of a class. `later` has the defaults of its `Since` fields."""
+
+    shape: Shape
+    later: dict[str, Any]
+    has_identity: bool
 
 
 def _extend(token: Any) -> Any:
@@ -99,8 +111,7 @@ def _chunks(tokens: list[Any]) -> Iterator[bytes]:
 
 
 @lru_cache(maxsize=1024)
-def _describe(cls: Any) -> tuple[Shape, dict[str, Any], bool, bool]:
-    """Return a class's shape, the defaults of its `Since` fields, and two facts from `classes`."""
+def _describe(cls: Any) -> _Description:
     if (shape := shape_of(cls)) is None:
         raise UnsupportedValue(
             f"a {cls.__qualname__} is not supported; use a dataclass, a standard container, or the "
@@ -111,7 +122,7 @@ def _describe(cls: Any) -> tuple[Shape, dict[str, Any], bool, bool]:
     except NameError:  # Such a class cannot be declared, which its header reports.
         fields = ()
     later = {each.name: each.fixed_default() for each in fields if each.since > 1}
-    return shape, later, is_immutable_class(cls), has_identity(shape.cls)
+    return _Description(shape, later, has_identity(shape.cls))
 
 
 def _steps(stack: list[_Frame]) -> str:
@@ -120,29 +131,26 @@ def _steps(stack: list[_Frame]) -> str:
 
 def flat_shape(cls: Any) -> Shape | None:
     """Return a class's shape if a `Writer` writes a value of atoms as just its header and its parts."""
-    shape, later, _, _ = _describe(cls)
+    shape, later, _ = _describe(cls)
     return None if later or shape.is_unordered or issubclass(cls, defaultdict) else shape
 
 
 class Writer:
     """The writer of one stream. Objects may be shared between the values that it writes.
 
-    It reads mutable objects through `capture`, or else as they are. Without `omits`, it writes every
-    `Since` field. `has_shared` becomes True when it meets an object for the second time.
+    Without `omits`, it writes every `Since` field. `name_header` returns what the stream holds for a
+    header. `headers` has the number of each header, and `numbers` that of each object with identity, by `id`.
     """
 
     def __init__(
-        self, classes: Classes, capture: Capture | None = None, *, omits: bool = True
+        self, classes: Classes, *, omits: bool = True, name_header: Callable[[bytes], bytes] = bytes
     ) -> None:
         self._classes = classes
-        self._capture = capture or Capture()
-        self._is_captured = capture is not None
-        self._headers: dict[bytes, int] = {}
-        #: The number of each mutable object, by `id`. One dict would stall every thread as it grows.
-        self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
+        self._name_header = name_header
+        self.headers: Final[dict[bytes, int]] = {}
+        self.numbers: Final[dict[int, int]] = {}
         self._count = 0
         self._omits = omits
-        self.has_shared = False
 
     def chunks(self, value: Any, path: str = "value") -> Iterator[bytes]:
         """Write a value. It raises as `tokens` does."""
@@ -153,7 +161,7 @@ class Writer:
         """Write a value as lists of tokens. `UnsupportedValue` extends `path` to the part at fault."""
         tokens: list[Any] = []
         stack: list[_Frame] = []
-        frame: _Frame | None = _ROOT, (), (value,), 0, 0
+        frame: _Frame | None = _Frame(_ROOT, (), (value,), 0, 0)
         while frame is not None:
             shape, names, parts, at, fixed = frame
             frame = None
@@ -180,32 +188,30 @@ class Writer:
                             "it contains itself; make one of the classes mutable"
                         )
                 except UnsupportedValue as error:
-                    path += _steps([*stack, (shape, names, parts, at, fixed)])
+                    path += _steps([*stack, _Frame(shape, names, parts, at, fixed)])
                     raise UnsupportedValue(f"{path} cannot be saved: {error}") from None
             if frame is not None:
-                stack.append((shape, names, parts, at, fixed))
+                stack.append(_Frame(shape, names, parts, at, fixed))
             elif stack:
                 frame = stack.pop()
         yield tokens
 
     def _start(self, value: Any, tokens: list[Any], is_fixed: bool) -> _Frame | None:
         """Append the token that starts a value. Return the frame for its parts, if any remain."""
-        shape, later, is_immutable, is_numbered = _describe(value.__class__)
+        shape, later, is_numbered = _describe(value.__class__)
         if shape.is_mutable and is_fixed:
             raise UnsupportedValue(
-                f"a {shape.cls.__name__} is mutable, but is in a key or a set, or its annotation says "
-                "that it is immutable. Store an immutable value, or declare what is stored"
+                f"a {shape.cls.__name__} is mutable, but is in a key or a set; store an immutable value"
             )
         if is_numbered:
-            number = self._numbers[id(value) >> 20].setdefault(id(value), self._count)
+            number = self.numbers.setdefault(id(value), self._count)
             if number == _OMITTED:
                 raise UnsupportedValue("it is also the unused value of a field with Since; copy it")
             if number < self._count:
                 tokens.append((number,))
-                self.has_shared = True
                 return None
             self._count += 1
-        names, parts = self._capture.split(value, shape)
+        names, parts = shape.split(value)
         omitted: Names = ()
         if later and self._omits:
             given = dict(zip(names, parts, strict=True))
@@ -220,19 +226,17 @@ class Writer:
         if len(parts) < _CHUNK_TOKENS and ATOMS.issuperset(map(type, parts)):
             tokens += parts
             return None
-        # A capture has saved nothing within these, so they must be as immutable as they are declared.
-        is_fixed |= self._is_captured and (is_immutable or id(value) in self._capture.flat)
-        return shape, names, parts, 0, len(parts) if is_fixed else shape.hashed(parts)
+        return _Frame(shape, names, parts, 0, len(parts) if is_fixed else shape.hashed(parts))
 
     def _number(self, header: bytes) -> bytes | int:
         """Return a header's number, or the header itself the first time."""
-        if (number := self._headers.get(header)) is None:
-            self._headers[header] = len(self._headers)
-        return header if number is None else number
+        if (number := self.headers.get(header)) is None:
+            self.headers[header] = len(self.headers)
+        return self._name_header(header) if number is None else number
 
     def _sorted(self, items: Sequence[Any]) -> list[Any]:
         def encoded(item: Any) -> bytes:
-            return b"".join(Writer(self._classes, self._capture).chunks(item, "its item"))
+            return b"".join(Writer(self._classes).chunks(item, "its item"))
 
         starts = range(0, len(items), 4 * _CHUNK_TOKENS)
         classes = {cls for at in starts for cls in set(map(type, items[at : at + starts.step]))}
@@ -240,15 +244,15 @@ class Writer:
         runs = [sorted(items[at : at + starts.step], key=key) for at in starts]
         return runs[0] if len(runs) == 1 else [*heapq.merge(*map(drain, runs), key=key)]
 
-    def objects_if_equal(self, value: Any, other: Any) -> set[int] | None:
+    def _objects_if_equal(self, value: Any, other: Any) -> set[int] | None:
         """Return the `id` of each mutable object in a value that is saved as `other` is, or None."""
         shape = shape_of(value.__class__)
         if shape is not shape_of(other.__class__):
             return None
-        if shape and shape.is_unordered and len(self._capture.split(value, shape)[1]) != len(other):
+        if shape and shape.is_unordered and len(value) != len(other):
             return None  # This saves sorting a large set.
         # Omitting would compare again, without end if such a field leads back to its record.
-        writer = Writer(self._classes, self._capture, omits=False)
+        writer = Writer(self._classes, omits=False)
         plain = Writer(self._classes, omits=False)
         pairs = zip_longest(writer.chunks(value), plain.chunks(other))
         try:
@@ -256,35 +260,31 @@ class Writer:
                 return None
         except UnsupportedValue:  # Writing the value reports this with the whole path.
             return None
-        self.has_shared |= writer.has_shared
-        return {each for numbers in writer._numbers.values() for each in numbers}
-
-    def has_written(self, objects: Iterable[int]) -> bool:
-        """Return True if the stream holds one of these objects, which are given by `id`."""
-        return any(each in self._numbers[each >> 20] for each in objects)
+        return set(writer.numbers)
 
     def _omit(self, value: Any, default: Any) -> bool:
         if type(value) in ATOMS:
             return value is default or (value == default and repr(value) == repr(default))
-        objects = self.objects_if_equal(value, default)
-        if objects is None or self.has_written(objects):
+        objects = self._objects_if_equal(value, default)
+        if objects is None or not self.numbers.keys().isdisjoint(objects):
             return False
         for each in objects:
-            self._numbers[each >> 20][each] = _OMITTED
+            self.numbers[each] = _OMITTED
         return True
-
-    def close(self) -> None:
-        """Free the writer's memory in small steps."""
-        while self._numbers:
-            self._numbers.popitem()
 
 
 class Reader:
-    """The reader of one stream. It refuses a field that its class lacks, unless `across_versions`."""
+    """The reader of one stream. It refuses a field that its class lacks, unless `across_versions`.
 
-    def __init__(self, classes: Classes) -> None:
+    `layout_of` resolves what the writer's `name_header` returned. `layouts` has those that were met.
+    """
+
+    def __init__(
+        self, classes: Classes, layout_of: Callable[[bytes], Layout] | None = None
+    ) -> None:
+        self._layout_of = layout_of or classes.layout
         self._classes = classes
-        self._layouts: list[Layout] = []
+        self.layouts: list[Layout] = []
         self._objects: list[Any] = []
 
     def read(self, tokens: Iterator[Any]) -> Any:
@@ -314,14 +314,14 @@ class Reader:
 
     def _start(self, header: bytes | int) -> tuple[Layout, Any]:
         if isinstance(header, bytes):
-            self._layouts.append(layout := self._classes.layout(header))
+            self.layouts.append(layout := self._layout_of(header))
             if layout.removed and not self._classes.across_versions:
                 raise UnsupportedValue(
                     f"{layout.shape.cls.__name__} has no field {layout.removed[0][:100]!r}. Run the "
                     "version that wrote it, or declare the field again"
                 )
         else:
-            layout = self._layouts[header]
+            layout = self.layouts[header]
         empty = layout.shape.new() if layout.has_identity or layout.shape.is_mutable else None
         if layout.has_identity:
             self._objects.append(empty)
@@ -341,10 +341,4 @@ class Reader:
             if not (self._classes.across_versions and issubclass(shape.cls, Enum)):
                 raise
             return Unknown(shape.cls.__name__, names[0] if parts[0] is None else parts[0])
-        if len(parts) > _CHUNK_TOKENS:
-            release(parts)
         return value
-
-    def close(self) -> None:
-        """Free the reader's memory in small steps."""
-        release(self._objects)

@@ -1,0 +1,253 @@
+"""`Transaction`: the attributes, timers and events of one command, query or hook.
+
+Theory of operation
+-------------------
+An attribute is loaded when it is first read: as a view if it has a row per element, and otherwise as its
+value. An assignment only binds the name, so aliases and swaps behave as in Python.
+
+`changes` then compares what each name is bound to with the rows. A view that has changed its name is moved
+without touching its rows. A real container is split into rows. An attribute that has its default again loses
+its head, so that code which lacks the attribute finds nothing of it.
+
+The annotation decides how a value is written, but the head decides how it is read. So a release may change
+the type of a key to one that needs the other form.
+
+`close` undoes what the views wrote, whether the command succeeded or not. The rows advance only by
+`Rows.apply`, on the leader as on any member.
+"""
+
+import logging
+from collections import Counter, OrderedDict, defaultdict, deque
+from typing import Any, Final
+
+from mosaik.machines.context import ApplyContext
+from mosaik.machines.declarations.schedule import TimerChanges
+from mosaik.machines.declarations.state import Attribute, DeclaredState
+from mosaik.machines.rows.collection import Cell, Collection
+from mosaik.machines.rows.store import (
+    DEFINE,
+    DROP,
+    INDEXED,
+    MOVE,
+    PUT,
+    SORTED,
+    VALUE,
+    Change,
+    Rows,
+)
+from mosaik.machines.values.cells import CellCodec, intern_headers, is_same_cell
+from mosaik.machines.values.classes import remember
+from mosaik.machines.values.sets import StableSet
+from mosaik.machines.values.stream import pack
+from mosaik.machines.values.table import Table
+from mosaik.machines.views.access import UNSAVED, Access, changed_by_query
+from mosaik.machines.views.deques import DequeView
+from mosaik.machines.views.elements import Elements
+from mosaik.machines.views.mappings import (
+    CounterView,
+    DefaultDictView,
+    DictView,
+    OrderedDictView,
+    TableView,
+)
+from mosaik.machines.views.sets import SetView
+from mosaik.machines.views.view import View, elements_of
+
+_VIEWS: Final[dict[type, type[View]]] = {
+    dict: DictView,
+    OrderedDict: OrderedDictView,
+    defaultdict: DefaultDictView,
+    Counter: CounterView,
+    Table: TableView,
+    set: SetView,
+    StableSet: SetView,
+    deque: DequeView,
+}
+_LARGE_ROW: Final = 16 << 10
+
+log = logging.getLogger("mosaik.groups")
+
+
+class Workspace:
+    """What the transactions of one machine share."""
+
+    def __init__(self, state: DeclaredState) -> None:
+        self.attributes: Final = state.attributes
+        self.codec: Final = CellCodec(state.classes)
+        #: The empty container for the cell of each head.
+        self.empties: Final[dict[Cell, Any]] = {}
+        self.default_cells: Final = {
+            name: self.codec.encode(each.default, each.where, lambda: None)[0]
+            for name, each in state.attributes.items()
+        }
+        self._reported: Final[set[str]] = set()
+
+    def report_large_rows(self, rows: Rows, changes: list[Change]) -> None:
+        """Warn, once per attribute, if one of these changes will replace a large row with another."""
+        for change in changes:
+            name, cell = change[1], change[-1]
+            if type(cell) is not bytes or len(cell) <= _LARGE_ROW or name in self._reported:
+                continue
+            old: Any = rows.heads.get(name) if change[0] == DEFINE else None
+            if change[0] == PUT and name in rows.collections and rows.collections[name].count:
+                collection = rows.collections[name]
+                is_comparable = isinstance(change[2], collection.end(0).__class__)
+                old = collection.get(change[2]) if is_comparable else None
+            if old is not None and name in self.attributes:
+                self._reported.add(name)
+                log.warning(
+                    "%s%s is one row of %d KiB, which each change writes to the log again. Keep "
+                    "what grows in an attribute that has a row per element: a deque, a Table, or "
+                    "a dict or set whose keys are text, numbers or tuples of them",
+                    self.attributes[name].where,
+                    "[value]" if change[0] == PUT else "",
+                    len(cell) >> 10,
+                )
+
+
+class Transaction:
+    """One run of the application's code on some rows. A query gets its `context` when it asks."""
+
+    __slots__ = (
+        "_loaded",
+        "_opened",
+        "_values",
+        "_workspace",
+        "access",
+        "context",
+        "events",
+        "revision",
+        "timers",
+    )
+
+    def __init__(self, workspace: Workspace, access: Access, revision: int = 0) -> None:
+        self._workspace = workspace
+        self.access = access
+        self.context: ApplyContext | None = None
+        #: That of the newest event before this transaction.
+        self.revision = revision
+        self.events: list[tuple[str, bytes]] = []
+        self.timers: TimerChanges | None = None
+        self._values: dict[str, Any] = {}
+        #: The cell from which each attribute in one row was decoded.
+        self._loaded: dict[str, Cell] = {}
+        self._opened: list[Elements] = []
+
+    def get(self, name: str) -> Any:
+        self.access.check()
+        if name not in self._values:
+            self._values[name] = self._load(name, self._workspace.attributes[name])
+        return self._values[name]
+
+    def set(self, name: str, value: Any) -> None:
+        attribute = self._workspace.attributes[name]
+        if self.access.is_query:
+            raise changed_by_query(f"assigned {attribute.where}")
+        is_kept = isinstance(value, View) and attribute.has_rows(value.__class__)
+        self._values[name] = value if is_kept else attribute.stored(value)
+
+    def _load(self, name: str, attribute: Attribute) -> Any:
+        access, where = self.access, attribute.where
+        if (head := access.rows.heads.get(name)) is None:
+            return self._split(attribute, attribute.initial())
+        kind, cell = head
+        if kind == VALUE:
+            self._loaded[name] = cell
+            return access.decode(cell, where, access.is_query)
+        if (empty := self._workspace.empties.get(cell)) is None:
+            empty = remember(self._workspace.empties, cell, access.decode(cell, where, False))
+        elements = Elements(access, where, empty, access.rows.collections[name], name)
+        self._opened.append(elements)
+        return _VIEWS[empty.__class__](elements)
+
+    def _split(self, attribute: Attribute, value: Any) -> Any:
+        """Return a view of new rows for a container that gets a row per element, or else the value."""
+        cls = value.__class__
+        if cls not in _VIEWS or not attribute.has_rows(cls) or getattr(value, "__dict__", None):
+            return value
+        rows = Collection(is_indexed=_VIEWS[cls].is_indexed)
+        elements = Elements(self.access, attribute.where, _emptied(value), rows, None)
+        self._opened.append(elements)
+        view: Any = _VIEWS[cls](elements)
+        elements.is_writable = True
+        if cls is deque:
+            view.extend(value)
+        else:
+            view.update(value)
+        elements.is_writable = not self.access.is_query
+        return view
+
+    def changes(self) -> list[Change]:
+        """Return what the code did to the rows. Raise `CodecError` if a value cannot be saved."""
+        access = self.access
+        moves: dict[str, str] = {}
+        changes: list[Change] = []
+        for name, value in self._values.items():
+            attribute = self._workspace.attributes[name]
+            is_loaded = isinstance(value, View) or name in self._loaded
+            view = value if is_loaded else self._split(attribute, value)
+            if not isinstance(view, View):
+                changes += self._save_value(name, attribute, value)
+                continue
+            access.claim(id(value), (str, attribute.where))
+            elements = elements_of(view)
+            elements.where = attribute.where
+            if elements.origin is None or not elements.rows.count:
+                changes += self._save_whole(name, attribute, elements)
+                continue
+            if elements.origin != name:
+                moves[name] = elements.origin
+            changes += elements.save(name)
+        self._workspace.report_large_rows(access.rows, changes)
+        if moves:
+            changes.insert(0, (MOVE, moves))
+        if changes and access.headers:
+            changes += intern_headers(access.rows, access.headers)
+        if self.timers is not None:
+            changes += self.timers.changes()
+        return changes
+
+    def _save_value(self, name: str, attribute: Attribute, value: Any) -> list[Change]:
+        old, default = self._loaded.get(name, UNSAVED), self._workspace.default_cells[name]
+        cell = self.access.save(value, old, attribute.where, (str, attribute.where))
+        if cell is old:
+            return []
+        if is_same_cell(cell, default):
+            return self._drop(name)
+        return [(DEFINE, name, VALUE, cell)]
+
+    def _save_whole(self, name: str, attribute: Attribute, elements: Elements) -> list[Change]:
+        changes = self._define(name, elements)
+        default = attribute.default
+        if default.__class__ in _VIEWS and len(default) == elements.rows.count:
+            view = self._split(attribute, attribute.initial())
+            if isinstance(view, View) and pack(changes) == pack(
+                self._define(name, elements_of(view))
+            ):
+                return self._drop(name)
+        stored = self.access.rows.collections.get(name)
+        is_untouched = stored is elements.rows and not elements.resizes
+        return [] if is_untouched else changes
+
+    def _define(self, name: str, elements: Elements) -> list[Change]:
+        kind = INDEXED if elements.rows.is_indexed else SORTED
+        head = DEFINE, name, kind, self.access.encode(elements.empty, elements.where)
+        return [head, *elements.save(name)] if elements.rows.count else [head]
+
+    def _drop(self, name: str) -> list[Change]:
+        return [(DROP, name)] if name in self.access.rows.heads else []
+
+    def close(self) -> None:
+        """Leave the rows as they were found."""
+        self.access.close()
+        for elements in self._opened:
+            elements.close()
+
+
+def _emptied(container: Any) -> Any:
+    cls = container.__class__
+    if cls is deque:
+        return deque[Any]((), container.maxlen)
+    if cls is defaultdict:
+        return cls(container.default_factory)
+    return set[Any]() if cls is StableSet else cls()

@@ -1,0 +1,214 @@
+"""The rows of one attribute, in a structure that is cheap to fork.
+
+Theory of operation
+-------------------
+A row has a *place*, a key and a value. Rows are sorted by place, and kept in leaves of a few hundred. A leaf
+has one list per column, so scans and snapshots handle a whole leaf in one call.
+
+A fork shares all leaves, and each side copies a leaf before it first writes to it. A shared leaf thus never
+changes, and the two sides may be used by different threads.
+
+Where a key does not determine its place, as in a dict, an index maps the key's *identity* to the place. The
+index is derived from the rows, and is shared in the same way, in shards.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+#: A key or a value as a row holds it. Bytes are an encoded value, and anything else stands for itself.
+Cell = bytes | str | int | float | bool | None
+#: A row's key and value.
+Row = tuple[Cell, Cell]
+#: The places, keys and values of consecutive rows. The places of a collection are all ints or all bytes.
+Columns = tuple[list[Any], list[Any], list[Any]]
+
+_LEAF_ROWS: Final = 256
+#: A prime, because integer keys are their own hashes and often have a common factor.
+_SHARDS: Final = 1021
+_NO_SHARD: Final[dict[Cell, Any]] = {}
+
+#: In an indexed collection, an encoded key is a pair: its identity, and the cell of the exact key.
+join_key: Final = msgspec.msgpack.Encoder().encode
+split_key: Final = msgspec.msgpack.Decoder().decode
+
+
+def _identity(key: Cell) -> Any:
+    return split_key(key)[0] if type(key) is bytes else key
+
+
+class _Leaf(msgspec.Struct, gc=False):
+    owner: object
+    places: list[Any]
+    keys: list[Cell]
+    values: list[Cell]
+
+
+class Collection:
+    """Rows in the order of their places.
+
+    While `has_encoded_keys` or `has_encoded_values` is False, that column needs no decoding.
+    """
+
+    def __init__(self, *, is_indexed: bool) -> None:
+        self.is_indexed: Final = is_indexed
+        self.count = 0
+        self.has_encoded_keys = self.has_encoded_values = False
+        #: Marks the leaves that no fork shares.
+        self._owner = object()
+        #: A leaf is empty only if it is the only one.
+        self._leaves = [_Leaf(self._owner, [], [], [])]
+        #: The lowest place that belongs in each leaf but the first.
+        self._bounds: list[Any] = []
+        self._shards: dict[int, dict[Cell, Any]] = {}
+        self._own_shards: dict[int, dict[Cell, Any]] = {}
+
+    def fork(self) -> "Collection":
+        fork = Collection(is_indexed=self.is_indexed)
+        fork.count = self.count
+        fork.has_encoded_keys = self.has_encoded_keys
+        fork.has_encoded_values = self.has_encoded_values
+        fork._leaves = self._leaves.copy()
+        fork._bounds = self._bounds.copy()
+        fork._shards = self._shards.copy()
+        self._owner = object()
+        self._own_shards = {}
+        return fork
+
+    def find(self, identity: Cell) -> Any:
+        """Return the place of the key with this identity, or None."""
+        return self._shards.get(hash(identity) % _SHARDS, _NO_SHARD).get(identity)
+
+    def get(self, place: Any) -> Row | None:
+        leaf = self._leaves[bisect_right(self._bounds, place)]
+        at = bisect_right(leaf.places, place) - 1
+        if at < 0 or leaf.places[at] != place:
+            return None
+        return leaf.keys[at], leaf.values[at]
+
+    def end(self, side: int) -> Any:
+        """Return the first place for side 0, and the last for side -1. There must be a row."""
+        return self._leaves[side].places[side]
+
+    def scan(
+        self, low: Any = None, high: Any = None, *, reverse: bool = False
+    ) -> Iterator[Columns]:
+        """Yield the rows from `low` and below `high`. Modify neither them nor the collection meanwhile."""
+        first = 0 if low is None else bisect_right(self._bounds, low)
+        last = len(self._bounds) if high is None else bisect_left(self._bounds, high)
+        for number in range(last, first - 1, -1) if reverse else range(first, last + 1):
+            leaf = self._leaves[number]
+            places, keys, values = leaf.places, leaf.keys, leaf.values
+            if low is not None or high is not None:
+                start = 0 if low is None else bisect_left(places, low)
+                stop = None if high is None else bisect_left(places, high)
+                places, keys, values = places[start:stop], keys[start:stop], values[start:stop]
+            if places:
+                yield (
+                    (places[::-1], keys[::-1], values[::-1]) if reverse else (places, keys, values)
+                )
+
+    def put(self, place: Any, key: Cell, value: Cell) -> Row | None:
+        """Store a row, and return the one that it replaces."""
+        number = bisect_right(self._bounds, place)
+        leaf = self._leaves[number]
+        if leaf.owner is not self._owner:
+            leaf = self._copy_leaf(number)
+        if type(key) is bytes:
+            self.has_encoded_keys = True
+        if type(value) is bytes:
+            self.has_encoded_values = True
+        at = bisect_right(leaf.places, place) - 1
+        if at < 0 or leaf.places[at] != place:
+            self._insert(number, at + 1, place, key, value)
+            return None
+        old = leaf.keys[at], leaf.values[at]
+        leaf.values[at] = value
+        if not self.is_indexed:
+            leaf.keys[at] = key
+        elif old[0] != key:
+            leaf.keys[at] = key
+            self._unindex(old[0], place)
+            self._index(key, place)
+        return old
+
+    def _insert(self, number: int, at: int, place: Any, key: Cell, value: Cell) -> None:
+        leaf = self._leaves[number]
+        leaf.places.insert(at, place)
+        leaf.keys.insert(at, key)
+        leaf.values.insert(at, value)
+        self.count += 1
+        if self.is_indexed:
+            self._index(key, place)
+        if len(leaf.places) > _LEAF_ROWS:
+            # Rows that are appended leave full leaves behind.
+            cut = at if at == _LEAF_ROWS and number == len(self._bounds) else _LEAF_ROWS // 2
+            upper = _Leaf(self._owner, leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:])
+            del leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:]
+            self._leaves.insert(number + 1, upper)
+            self._bounds.insert(number, upper.places[0])
+
+    def delete(self, place: Any) -> Row | None:
+        """Remove and return the row at a place, if there is one."""
+        number = bisect_right(self._bounds, place)
+        leaf = self._leaves[number]
+        at = bisect_right(leaf.places, place) - 1
+        if at < 0 or leaf.places[at] != place:
+            return None
+        if leaf.owner is not self._owner:
+            leaf = self._copy_leaf(number)
+        del leaf.places[at]
+        old = leaf.keys.pop(at), leaf.values.pop(at)
+        self.count -= 1
+        if self.is_indexed:
+            self._unindex(old[0], place)
+        if self._bounds and not leaf.places:
+            del self._leaves[number], self._bounds[max(number - 1, 0)]
+        return old
+
+    def extend(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
+        """Append sorted rows that follow all others."""
+        self.has_encoded_keys = self.has_encoded_keys or bytes in map(type, keys)
+        self.has_encoded_values = self.has_encoded_values or bytes in map(type, values)
+        for start in range(0, len(places), _LEAF_ROWS):
+            part = slice(start, start + _LEAF_ROWS)
+            if self.count:
+                self._bounds.append(places[start])
+            else:
+                self._leaves.clear()
+            self._leaves.append(_Leaf(self._owner, places[part], keys[part], values[part]))
+            self.count += len(self._leaves[-1].places)
+        if self.is_indexed:
+            for key, place in zip(keys, places, strict=True):
+                self._index(key, place)
+
+    def release(self) -> None:
+        """Free the rows in small steps, between which other threads can run. Use nothing afterwards."""
+        self._own_shards.clear()
+        while self._shards:
+            self._shards.popitem()
+        while self._leaves:
+            self._leaves.pop()
+
+    def _copy_leaf(self, number: int) -> _Leaf:
+        old = self._leaves[number]
+        self._leaves[number] = _Leaf(self._owner, old.places[:], old.keys[:], old.values[:])
+        return self._leaves[number]
+
+    def _own_shard(self, identity: Cell) -> dict[Cell, Any]:
+        number = hash(identity) % _SHARDS
+        if (shard := self._own_shards.get(number)) is None:
+            shard = self._shards.get(number, _NO_SHARD).copy()
+            self._shards[number] = self._own_shards[number] = shard
+        return shard
+
+    def _index(self, key: Cell, place: Any) -> None:
+        identity = _identity(key)
+        self._own_shard(identity)[identity] = place
+
+    def _unindex(self, key: Cell, place: Any) -> None:
+        identity = _identity(key)
+        if self.find(identity) == place:  # A key that moves may have reached its new place first.
+            del self._own_shard(identity)[identity]

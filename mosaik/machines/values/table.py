@@ -1,0 +1,135 @@
+"""`Table`, a mapping that is sorted by its keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from itertools import islice
+from reprlib import recursive_repr
+from typing import Any, TypeVar
+
+from sortedcontainers import SortedDict
+
+from mosaik.machines.values.keys import AFTER, END, place_of, require_same_key
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Table(MutableMapping[K, V]):
+    """A mapping that is sorted by key, and reads a range of keys without touching the others.
+
+    As an attribute of a `Machine`, it needs no default: `orders: Table[tuple[str, int], Order]`.
+
+    Keys are text, bytes, numbers, UUIDs, dates, enums, or tuples of them. Any other key raises
+    `TypeError`. A loop may add and remove keys: it continues after the last key that it saw.
+
+    Args:
+        items: A mapping, or pairs of a key and a value.
+    """
+
+    __slots__ = ("_pairs",)
+
+    def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
+        self._pairs: SortedDict[bytes, tuple[K, V]] = SortedDict()
+        self.update(items)
+
+    def range(
+        self,
+        *,
+        start: K | tuple[Any, ...] | None = None,
+        stop: K | tuple[Any, ...] | None = None,
+        prefix: str | bytes | tuple[Any, ...] | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Iterator[tuple[K, V]]:
+        """Return an iterator over the keys and values that meet all the given conditions.
+
+        Args:
+            start: The lowest key. A tuple may be shorter than the keys.
+            stop: The key before which the range ends.
+            prefix: The first characters or bytes of the keys, or a tuple of their first items.
+            reverse: Whether to begin with the highest key. The range stays the same.
+            limit: The most pairs to return.
+
+        Raises:
+            TypeError: A bound is not of the kind of the keys.
+            ValueError: The limit is negative.
+        """
+        if limit is not None and limit < 0:
+            raise ValueError(f"limit must be 0 or more, not {limit}")
+        low = b"" if start is None else self._bound("start", start)
+        high = AFTER if stop is None else self._bound("stop", stop)
+        if prefix is not None:
+            first, after = _span(prefix, self._bound("prefix", prefix))
+            low, high = max(low, first), min(high, after)
+        return islice(self._between(low, high, reverse), limit)
+
+    def _bound(self, name: str, key: object) -> bytes:
+        place = place_of(key)
+        if self:
+            kinds = {isinstance(next(each(self)), tuple) for each in (iter, reversed)}
+            if isinstance(key, tuple) not in kinds:
+                raise TypeError(
+                    f"{name} must be a tuple exactly if the keys are tuples, but is {key!r:.100}. "
+                    "A tuple of one item is written as (item,)"
+                )
+        return place
+
+    def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[K, V]]:
+        while place := next(self._pairs.irange(low, high, (True, False), reverse), None):
+            yield self._pairs[place]
+            low, high = (low, place) if reverse else (place + END, high)
+
+    def __getitem__(self, key: K) -> V:
+        if (pair := self._pairs.get(place_of(key))) is None:
+            raise KeyError(key)
+        require_same_key(pair[0], key)
+        return pair[1]
+
+    def __setitem__(self, key: K, value: V) -> None:
+        place = place_of(key)
+        stored, _ = self._pairs.get(place, (key, value))
+        require_same_key(stored, key)
+        self._pairs[place] = stored, value
+
+    def __delitem__(self, key: K) -> None:
+        if key not in self:
+            raise KeyError(key)
+        del self._pairs[place_of(key)]
+
+    def __len__(self) -> int:
+        return len(self._pairs)
+
+    def __iter__(self) -> Iterator[K]:
+        return (key for key, _ in self.range())
+
+    def __reversed__(self) -> Iterator[K]:
+        return (key for key, _ in self.range(reverse=True))
+
+    def popitem(self) -> tuple[K, V]:
+        """Remove and return the pair with the highest key. Raise `KeyError` if the table is empty."""
+        for key in reversed(self):
+            return key, self.pop(key)
+        raise KeyError("popitem(): the table is empty")
+
+    def copy(self) -> Table[K, V]:
+        """Return a new table with the same keys and values."""
+        return Table(self.range())
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Table, (), None, None, self.range()
+
+    @recursive_repr()
+    def __repr__(self) -> str:
+        return f"Table({dict(self.range())!r})"
+
+
+def _span(prefix: object, place: bytes) -> tuple[bytes, bytes]:
+    """Return the bounds of the places whose keys start with a prefix."""
+    first = place.removesuffix(END)
+    if isinstance(prefix, tuple | str):
+        return first, first + AFTER
+    if not isinstance(prefix, bytes):
+        raise TypeError(f"prefix must be text, bytes or a tuple, not {prefix!r:.100}; use start=")
+    stem = first.rstrip(b"\xff")
+    return first, stem[:-1] + bytes([stem[-1] + 1])

@@ -1,0 +1,95 @@
+"""The base class of all views.
+
+A view does not derive from the container that it stands for, because code in C, such as a JSON encoder, would
+read the empty base object. Such code raises `TypeError` instead. Like `weakref.proxy`, a view reports the real
+`__class__`, so `isinstance` holds, and it is copied, saved and returned as the real container.
+
+An operation that reads every element anyway runs on a real copy, which makes its answer Python's own.
+"""
+
+from collections.abc import Callable
+from reprlib import recursive_repr
+from typing import Any, ClassVar
+
+from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
+from mosaik.machines.views.elements import Elements
+
+
+def real(value: Any) -> Any:
+    """Return a shallow copy of a view as its real container, and any other value as it is."""
+    return value.copy() if isinstance(value, View) else value
+
+
+def on_copy(operation: Callable[[Any, Any], Any]) -> Any:
+    """Return a method that applies a binary operator to real containers."""
+
+    def method(self: Any, other: Any) -> Any:
+        return operation(self.copy(), real(other))
+
+    return method
+
+
+def reflected(operation: Callable[[Any, Any], Any]) -> Any:
+    """Do `on_copy` for a view that is the right operand."""
+    return on_copy(lambda own, other: operation(other, own))
+
+
+class View:
+    """A container whose elements are rows. It `is_indexed` if a key does not determine its place."""
+
+    __slots__ = ()
+    is_indexed: ClassVar[bool] = False
+    _elements: Elements
+
+    def __init__(self, elements: Elements) -> None:
+        self._elements = elements  # type: ignore[misc]  # Each subclass has the slot.
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+        return self._elements.empty.__class__
+
+    def copy(self) -> Any:
+        raise NotImplementedError
+
+    def __copy__(self) -> Any:
+        return self.copy()
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return self.copy().__reduce_ex__(max(protocol, 2))
+
+    def __len__(self) -> int:
+        return self._elements.rows.count
+
+    def __eq__(self, other: Any) -> bool:
+        if isinstance(other, self.__class__) and len(self) != len(other):
+            return False
+        return bool(self.copy() == real(other))
+
+    __hash__: ClassVar[Any] = None
+
+    @recursive_repr()
+    def __repr__(self) -> str:
+        return repr(self.copy())
+
+    def clear(self) -> None:
+        self._elements.clear()
+
+    def _find(self, key: Any) -> Any:
+        """Return the place of a key's row, or None."""
+        elements, place = self._elements, place_of(key)
+        elements.access.check()
+        if (row := elements.rows.get(place)) is None:
+            return None
+        if MEMBER in place:
+            require_same_key(elements.key(row[0]), key)
+        return place
+
+    def _add(self, key: Any, value: Any) -> None:
+        """Add the row of a new key."""
+        elements = self._elements
+        elements.put(place_of(key), elements.access.encode(key, f"{elements.where}[key]"), value)
+
+
+def elements_of(view: View) -> Elements:
+    """Return a view's rows. As an attribute, the name would hide `Counter.elements`."""
+    return view._elements  # pyright: ignore[reportPrivateUsage]
