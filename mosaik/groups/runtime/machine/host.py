@@ -7,15 +7,15 @@ from typing import Any, Final, Protocol
 
 from sortedcontainers import SortedList
 
-from mosaik.errors import ApplyError, GroupTerminated, Offline
+from mosaik.consensus import Submit
+from mosaik.errors import GroupTerminated, Offline
 from mosaik.groups.results import Pending, Watch
-from mosaik.groups.runtime.machine.alarm import Alarm
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.failures.rebuild import replay
-from mosaik.groups.runtime.machine.failures.replica import Failures
+from mosaik.groups.runtime.machine.leader.owner import MachineLeader
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
-from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.port import CorePort, Reply
+from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.state_machine import Timers, internals_of
 
 #: The most timers to start in one turn of the event loop, after this node has become the leader.
@@ -142,7 +142,6 @@ class _Snapshots(Protocol):
 
     def on_applied(self) -> None: ...
     def on_machine_reset(self) -> None: ...
-    def poll(self) -> None: ...
 
 
 class MachineHost:
@@ -167,12 +166,17 @@ class MachineHost:
             port.activity.commands,
             port.isolation,
         )
-        self.failures: Final = Failures(port, machine, self.applier)
-        self.applier.on_raised = self._on_raised
-        #: True from an exception in ``apply`` until the state before it is back. The node stays online.
-        self.is_rebuilding = False
         self.gate: Final = VersionGate(machine, self.applier)
-        self.activation: Final = Activation(port, self.applier, self.gate)
+        self.leader: MachineLeader | None = None
+        """What the leader does for a `Machine`. None for any other state machine."""
+        if (runner := internals_of(machine).runner) is not None:
+            runner.join(
+                lambda: self.applier.context_at(self._log_time()),
+                lambda: Budget(port.settings.election_timeout),
+            )
+            self.leader = MachineLeader(port, machine, runner, self.applier, self._propose)
+        evaluator = self.leader.evaluator if self.leader else None
+        self.activation: Final = Activation(port, self.applier, self.gate, evaluator)
         self.watchers: Final = Watchers(machine, self._catch_up)
         #: The number of revoked names, so that a revocation can be awaited.
         self.revocations: Final = Watch(0)
@@ -181,10 +185,17 @@ class MachineHost:
         #: Runs the machine's timers while this node is the leader.
         self._clock: LeaderClock | None = None
         self._loop: Final = asyncio.get_running_loop()
-        internals = internals_of(machine)
-        schedule = internals.schedule
-        self._alarm: Final = Alarm(schedule, port.turns, self._propose) if schedule else None
-        internals.set_query_context(lambda: self.applier.context_at(self._log_time()))
+        self._is_readable = True
+
+    def append(
+        self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
+    ) -> None:
+        """At the leader, append commands. ``reply`` gets one answer for each part of them, in order."""
+        if self.leader is None:
+            token = self._port.expect(reply)
+            self._port.inbox.append(Submit(token, payloads, is_forwarded=is_forwarded))
+        else:
+            self.leader.evaluator.submit(payloads, reply, is_forwarded=is_forwarded)
 
     def _log_time(self) -> int:
         core = self._port.core
@@ -198,41 +209,22 @@ class MachineHost:
         return self.requests.catch_up()
 
     def _on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:
+        if self._is_readable and not self.applier.is_prepared:
+            self._publish_readable()
         self.requests.on_applied(first, term, results)
         self.watchers.on_applied()
         self.revocations.set(len(self.applier.sessions.access.revoked))
         self._publisher.on_applied(first + len(results) - 1, self.applier.version)
+        if not self._is_readable and self.applier.is_prepared:
+            self._publish_readable()
         self.snapshots.on_applied()
         if self._clock is None and self._timers is not None:
             self.update_clock()
         self.poll_timers()
         self.requests.retry_queued()
 
-    def _on_raised(self, error: ApplyError) -> bool:
-        if not self.failures.on_raised(error):
-            return False
-        self.is_rebuilding = True
-        self.suspend()
-        self.snapshots.poll()  # At once, so that no snapshot captures the half-changed state.
-        return True
-
-    async def replay(self, start: Callable[[Applier], None]) -> int:
-        """Resume the suspended applier where it is, from an earlier state that ``start`` describes.
-
-        Return the bytes of the entries that were replayed.
-        """
-        own, lookahead = self.applier, self.failures.lookahead
-        assert own.source is not None
-        lookahead.skip(own.applied)
-        other = await replay(self._port, self.machine, own.source, lookahead, start, own.applied)
-        own.resume(other.last_id, other.metadata(b""), [])
-        own.sessions.take_over(other.sessions)
-        return other.applied_bytes
-
     def reset(self) -> None:
         """Reset the state machine, so that the log is applied from its start."""
-        self.failures.on_reset()
-        self.is_rebuilding = False
         self.snapshots.on_machine_reset()
         if self.snapshots.is_restoring:
             self.applier.rewind()  # A thread may be using the machine. The next restore resets it.
@@ -248,32 +240,39 @@ class MachineHost:
 
     def on_restored(self) -> None:
         """Resolve the requests that were waiting for the entries that `Applier.resume` has skipped."""
-        self.is_rebuilding = False
-        self.failures.on_restored()
         self.revocations.set(len(self.applier.sessions.access.revoked))
         self.requests.on_restored(self.applier.applied)
         self._publisher.on_restored(self.applier.applied, self.applier.version)
         self._on_state_replaced()
 
     def _on_state_replaced(self) -> None:
-        is_suspended = self.applier.is_suspended
+        self._stop_clock()
+        if self.leader is not None:
+            self.leader.evaluator.drop_tip()
+        self._publish_readable()
+
+    def _publish_readable(self) -> None:
+        self._is_readable = self.applier.is_readable
+        is_suspended = not self._is_readable
         self._port.housekeeping_due = -inf
         self.watchers.on_state_replaced(is_suspended=is_suspended)
-        self._stop_clock()
-        self._publisher.set_suspended(is_suspended=is_suspended and not self.is_rebuilding)
+        self._publisher.set_suspended(is_suspended=is_suspended)
         self.requests.on_state_replaced()
 
     def detach(self) -> None:
         """Stop applying and proposing, because the core is gone. The applied state is kept."""
         self.applier.detach()
-        self.failures.poll()
+        self.follow_leadership()
         self._stop_clock()
 
     def stop(self, error: Callable[[], GroupTerminated]) -> None:
-        if not self.applier.is_stopped:  # After an error, results beyond `applied` may be out.
-            self.failures.release()
         self.applier.stop()
         self.watchers.stop(error)
+
+    def follow_leadership(self) -> None:
+        """Call it after every step that may have begun or ended this node's leadership."""
+        if self.leader is not None:
+            self.leader.evaluator.follow(self._port.view)
 
     def update_clock(self) -> None:
         """Run the machine's timers if this node is the leader and has applied an entry of its term."""
@@ -289,10 +288,8 @@ class MachineHost:
         """Propose the commands of the timers that are due, and schedule a turn for the next one."""
         if self._clock is not None:
             self._port.turns.request_by(self._clock.poll(self.applier.applied))
-        if self._alarm is not None and self._alarm.schedule.timers:
-            view = self._port.view
-            if view is not None and view.is_leader and not self.applier.is_suspended:
-                self._alarm.poll(self._loop.time(), self._log_time())
+        if self.leader is not None:
+            self.leader.schedule_work()
 
     def _propose(self, command: Any) -> Pending[Any]:
         return self.requests.execute(command)

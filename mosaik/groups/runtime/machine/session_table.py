@@ -181,6 +181,10 @@ class SessionTable:
         self._with_results: OrderedDict[int, Session] = OrderedDict()
         self.keys = KeyTable(limits)
         self.access = Access()
+        self.extend(rows)
+
+    def extend(self, rows: Iterable[SessionState]) -> None:
+        """Continue `load` with further rows."""
         for row in rows:
             if isinstance(row, KeyRecord):
                 self.keys.add(row)
@@ -191,10 +195,6 @@ class SessionTable:
                 self.access = row
             else:
                 self.epoch, self._horizon = row.epoch, row.horizon
-
-    def take_over(self, other: SessionTable) -> None:
-        """Replace the table with one that is no longer used. Copying a full one would stall the loop."""
-        vars(self).update(vars(other), observers=self.observers)
 
     def start_cluster(self, time_ms: int) -> None:
         """End all sessions. The keys stay, because the state still has the effects of their commands."""
