@@ -40,7 +40,7 @@ if TYPE_CHECKING:
         GroupKey,
         SnapshotPolicy,
     )
-    from mosaik.machines import Machine, command, query
+    from mosaik.machines import Machine, Table, command, query
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
     from mosaik.primitives.encoding.records import Since
@@ -81,6 +81,7 @@ __all__ = [
     "Rejected",
     "IdempotencyConflict",
     "Since",
+    "Table",
     "SnapshotPolicy",
     "StorageError",
     "Term",
@@ -110,6 +111,7 @@ _HOMES = {
     "Index": _CURSOR,
     "IndexRange": _CURSOR,
     "Machine": _MACHINES,
+    "Table": _MACHINES,
     "Network": "mosaik.network",
     "Operator": "mosaik.client.operator",
     "PeerId": _DIGEST,
