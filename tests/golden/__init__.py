@@ -3,9 +3,21 @@
 ``make golden`` records them all. Once a release is out, its files are fixed: see CONTRIBUTING.md.
 """
 
+import tarfile
 from pathlib import Path
 from typing import Final
 
-__all__ = ["RECORDED"]
+__all__ = ["RECORDED", "unpack"]
 
 RECORDED: Final = Path(__file__).with_name("recorded")
+
+
+def unpack(name: str) -> None:
+    """Extract recorded nodes, their keys and their backups into the working directory.
+
+    ``nodes`` is of 0.9.0, ``prepared`` is that after the steps for its upgrade, and ``effects`` has log format 1.
+    """
+    with tarfile.open(RECORDED / f"{name}.tar.xz") as archive:
+        # The argument `filter` is missing before Python 3.11.4.
+        archive.extraction_filter = lambda member, _: member
+        archive.extractall()

@@ -27,7 +27,7 @@ from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.run import join_runs, seal_runs
-from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.primitives.session_header import SessionHeader, SessionOp, with_effects, wrap
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Ticket
 from mosaik.transport.badges import Badges
@@ -149,6 +149,7 @@ def _entries() -> _Samples:
         yield f"session {op.name}", wrap(SessionHeader(op, 2, 3, 4, 5), b"payload")
     keyed = SessionHeader(SessionOp.COMMAND, 2, 3, 4, 5, key=b"k" * 24, caller="ann")
     yield "session with a key and a caller", wrap(keyed, b"payload")
+    yield "effects", with_effects(b"effects", wrap(keyed, b"payload"))
 
 
 def list_frames() -> list[str]:

@@ -27,6 +27,7 @@ from mosaik import (
     command,
     query,
 )
+from mosaik.cli import main as mosaik
 from mosaik.collections import Dict, OpenOptions, PriorityQueue, Vec
 from mosaik.coordination import KV, watch
 from mosaik.errors import CommandFailed
@@ -34,7 +35,16 @@ from mosaik.groups.credential import Credential
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Acquire, GetLock, Put
 
-__all__ = ["VARIANTS", "Shop", "check_node", "record_node", "write_keys"]
+__all__ = [
+    "VARIANTS",
+    "Shop",
+    "check_node",
+    "encryption_options",
+    "record_node",
+    "restore_node",
+    "snapshot_node",
+    "write_keys",
+]
 
 VARIANTS: Final = ("plain", "encrypted")
 _ALONE: Final = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
@@ -149,6 +159,25 @@ async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
                 for group in node.groups:
                     await group.snapshot()
         return [group.id.hex() for group in node.groups]
+
+
+async def snapshot_node(keys: Path, data_dir: Path, variant: str) -> None:
+    """Start a node, and take a snapshot of its `Machine`."""
+    async with _running(keys, data_dir, variant) as node:
+        await node.shop.snapshot()
+
+
+def encryption_options(variant: str) -> list[str]:
+    """Return the options with which a command opens a node's files, from the directory above them."""
+    return ["--encryption-key-file", "keys/encryption.key"] if variant == "encrypted" else []
+
+
+def restore_node(variant: str) -> None:
+    """Restore a backup in the working directory to ``restored``, with a new cluster for each group."""
+    command = ["log", "restore", f"{variant}.backup", "sqlite", "--data-dir", "restored"]
+    for group in Path("groups").read_text().split():
+        command += ["--group", group]
+    assert mosaik([*command, "--new-cluster", "--yes", *encryption_options(variant)]) == 0
 
 
 async def check_node(keys: Path, data_dir: Path, variant: str, *, is_new_cluster: bool) -> None:

@@ -24,10 +24,10 @@ from tests.golden import RECORDED
 from tests.golden.frames import list_frames
 from tests.golden.interface import list_commands, list_names, list_settings
 from tests.golden.messages import list_samples
-from tests.golden.nodes import VARIANTS, record_node, write_keys
+from tests.golden.nodes import VARIANTS, encryption_options, record_node, write_keys
 from tests.storage.golden import make as stores
 
-__all__ = ["LISTINGS", "encryption_options"]
+__all__ = ["LISTINGS"]
 
 LISTINGS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
     "names.txt": list_names,
@@ -38,11 +38,6 @@ LISTINGS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
 }
 #: The nodes run in the past, so that no test depends on how recently they were recorded.
 _TIME: Final = datetime(2025, 1, 1, tzinfo=UTC)
-
-
-def encryption_options(variant: str) -> list[str]:
-    """Return the options with which a command opens a node's files, from the directory above them."""
-    return ["--encryption-key-file", "keys/encryption.key"] if variant == "encrypted" else []
 
 
 def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -71,7 +66,7 @@ def main() -> None:
     RECORDED.mkdir(exist_ok=True)
     for name, lines in LISTINGS.items():
         (RECORDED / name).write_text("".join(f"{line}\n" for line in lines()))
-    _record_nodes(RECORDED / "nodes.tar.xz")
+    _record_nodes(RECORDED / "effects.tar.xz")
     # A store records its path, which must not be that of this clone.
     with TemporaryDirectory() as directory:
         stores.record(recorded := Path(directory, "stores"))

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import re
-import tarfile
 from difflib import unified_diff
 from pathlib import Path
 
 import msgspec
 import pytest
 
-from mosaik import EncryptionKey, GroupKey
-from mosaik.cli import main as mosaik
+from mosaik import EncryptionKey, GroupKey, GroupTerminated
 from mosaik.groups.credential import Credential
-from tests.golden import RECORDED
+from tests.golden import RECORDED, unpack
 from tests.golden.messages import codecs, library_modules, show
-from tests.golden.nodes import VARIANTS, check_node
-from tests.golden.record import LISTINGS, encryption_options
+from tests.golden.nodes import VARIANTS, check_node, restore_node
+from tests.golden.record import LISTINGS
 
 
 @pytest.mark.parametrize("name", LISTINGS)
@@ -53,14 +51,12 @@ def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> Non
     assert not missing, "add their types to `codecs`, and run `make golden`"
 
 
-@pytest.fixture
-def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Work in a directory with the recorded nodes, their keys and their backups."""
-    with tarfile.open(RECORDED / "nodes.tar.xz") as archive:
-        # The argument `filter` is missing before Python 3.11.4.
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(tmp_path)
+@pytest.fixture(params=["prepared", "effects"])
+def unpacked(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
+    unpack(request.param)
 
 
 @pytest.mark.usefixtures("unpacked")
@@ -84,8 +80,14 @@ def test_recorded_node_starts_with_its_state(variant: str) -> None:
 @pytest.mark.usefixtures("unpacked")
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_recorded_backup_restores_its_state(variant: str) -> None:
-    command = ["log", "restore", f"{variant}.backup", "sqlite", "--data-dir", "restored"]
-    for group in Path("groups").read_text().split():
-        command += ["--group", group]
-    assert mosaik([*command, "--new-cluster", "--yes", *encryption_options(variant)]) == 0
+    restore_node(variant)
     asyncio.run(check_node(Path("keys"), Path("restored"), variant, is_new_cluster=True))
+
+
+@pytest.mark.usefixtures("unpacked")
+@pytest.mark.parametrize("unpacked", ["nodes"], indirect=True)
+@pytest.mark.parametrize("directory", ["plain", "restored"])
+def test_node_or_backup_of_0_9_with_commands_after_its_snapshot_is_refused(directory: str) -> None:
+    restore_node("plain")
+    with pytest.raises(GroupTerminated, match=r"written by mosaik 0\.9"):
+        asyncio.run(check_node(Path("keys"), Path(directory), "plain", is_new_cluster=False))

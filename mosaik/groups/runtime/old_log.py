@@ -51,7 +51,7 @@ async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive |
     has_effects = internals_of(host.machine).runner is not None
     covered, last = index_of(snapshot), recovered.last_id.index
     if index := await _find_obsolete(opened, covered + 1, last, has_effects=has_effects):
-        what = "ran the code of a Machine" if has_effects else "voids a failed command"
+        what = "depends on the code of a Machine" if has_effects else "voids a failed command"
         raise StorageMismatch(
             f"this log was written by mosaik 0.9. Its entry {index} {what}, which this release cannot "
             "replay, and no snapshot covers it. The log was not changed. Start the group with 0.9, "

@@ -25,8 +25,10 @@ from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
+from mosaik.machines.evaluation import old_snapshot
+from mosaik.machines.evaluation.runner import SNAPSHOT_MARK
 from mosaik.machines.isolation import Isolation
-from mosaik.machines.state_machine import Hasher
+from mosaik.machines.state_machine import Hasher, internals_of
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -191,7 +193,19 @@ async def restore(
 ) -> Restored:
     """Restore a machine from a verified snapshot. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
-    return await _read(machine, archive, snapshot, lambda chunks: run(machine.restore, chunks))
+    runner = internals_of(machine).runner
+
+    def consume(chunks: Iterable[bytes]) -> None:
+        if runner is None:
+            machine.restore(chunks)
+            return
+        rest = iter(chunks)
+        if (first := next(rest, b"")) == SNAPSHOT_MARK:
+            machine.restore(chain([first], rest))
+        else:
+            old_snapshot.convert(runner, chain([first], rest), snapshot.metadata.machine.version)
+
+    return await _read(machine, archive, snapshot, partial(run, consume))
 
 
 async def _read(

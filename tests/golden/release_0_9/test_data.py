@@ -1,0 +1,117 @@
+"""Data that 0.9.0 wrote is converted, or refused unchanged. `record` says what each node did."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from mosaik import GroupTerminated
+from mosaik.coordination import watch
+from mosaik.errors import CodecError, StorageMismatch
+from mosaik.groups.runtime import old_log
+from mosaik.machines import Counter
+from mosaik.machines.evaluation.old_snapshot import convert
+from mosaik.primitives.hard_state import WriteBatch
+from mosaik.storage.offline import open_offline
+from mosaik.testing import MachineHarness
+from tests.golden import unpack
+from tests.golden.release_0_9.machines import Depot
+from tests.golden.release_0_9.record import NAMES, running
+from tests.groups.runtime.snapshots.harness import corrupt, files
+from tests.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    unpack("prepared")
+
+
+def stored(name: str) -> list[Any]:
+    with open_offline("sqlite", data_dir=Path(name)) as store:
+        log = store.log(*store.logs())
+        snapshots = [each.read_bytes() for each in files(Path(name))]
+        return [log.hard_state, log.last_pruned, log.last_id, log.snapshot, snapshots]
+
+
+async def assert_refused(name: str, machine: Any, reason: str) -> None:
+    before = stored(name)
+    with pytest.raises(GroupTerminated, match=reason) as error:
+        async with running(name, machine):
+            pass
+    assert isinstance(error.value.__cause__, StorageMismatch)
+    assert stored(name) == before
+
+
+async def test_snapshot_of_a_machine_keeps_state_events_and_timers_and_runs_no_hook() -> None:
+    model = MachineHarness(Depot())
+    for name in NAMES:
+        model.execute(Depot.add(name))
+    async with running("depot", Depot()) as (_, group):
+        assert await group.query(Depot.describe()) == model.query(Depot.describe())
+        events = watch(group, "added", type=str, since=0)
+        assert tuple([(await anext(events)).value for _ in NAMES]) == NAMES
+        await asyncio.sleep(6)
+        hooks, ticks = await group.query(Depot.progress())
+        assert hooks == ["migrate", "new cluster"]
+        assert ticks > 1
+        await until(lambda: group._running.activity.counters.snapshots_taken)
+
+
+@pytest.mark.parametrize(
+    ("name", "machine", "reason"),
+    [
+        ("bootstrapped", Depot, "entry 2 depends on the code of a Machine"),
+        ("migrated", Depot, "depends on the code of a Machine"),
+        ("shared", Depot, r"both Depot.items\['fig'\] and Depot.items\['alias'\]"),
+        ("voided", Counter, "voids a failed command"),
+    ],
+)
+async def test_log_that_needs_the_old_release_is_refused_unchanged(
+    name: str, machine: Any, reason: str
+) -> None:
+    await assert_refused(name, machine(), reason)
+
+
+@pytest.mark.parametrize(("name", "machine"), [("depot", Depot), ("counter", Counter)])
+async def test_log_with_corrupt_snapshot_is_neither_pruned_nor_replayed(
+    name: str, machine: Any
+) -> None:
+    corrupt(files(Path(name))[-1])
+    await assert_refused(name, machine(), "its snapshot cannot be used")
+
+
+async def test_new_member_with_fixed_code_does_not_apply_a_voided_command() -> None:
+    async with (
+        running("counter", Counter()) as (network, old),
+        running("new", Counter(), network) as (_, new),
+    ):
+        assert [await each.query(Counter.Value()) for each in (old, new)] == [2, 2]
+
+
+async def test_log_is_searched_only_at_the_first_start() -> None:
+    with patch.object(old_log, "adopt", wraps=old_log.adopt) as adopt:
+        for name in ("counter", "counter", "new", "new"):
+            async with running(name, Counter()):
+                assert adopt.call_count == 1
+
+
+async def test_upgraded_log_opens_after_the_old_release_has_rewritten_its_hard_state() -> None:
+    async with running("new", Depot()) as (_, group):
+        await group.execute(Depot.add("kiwi"))
+    with open_offline("sqlite", data_dir=Path("new")) as store:
+        log = store.log(*store.logs())
+        log.write(WriteBatch(hard_state=replace(log.hard_state, log_format=0)))
+    async with running("new", Depot()) as (_, group):
+        assert "kiwi" in await group.query(Depot.describe())
+
+
+@pytest.mark.parametrize(
+    ("chunks", "reason"), [([b"\0", b"more"], "an override"), ([b"gone\0"], "attribute 'gone'")]
+)
+def test_conversion_refuses_state_that_it_would_drop(chunks: list[bytes], reason: str) -> None:
+    with pytest.raises(CodecError, match=reason):
+        convert(Depot()._mosaik_runner, iter(chunks), 1)
