@@ -15,7 +15,8 @@ RECORDED: Final = Path(__file__).with_name("recorded")
 def unpack(name: str) -> None:
     """Extract recorded nodes, their keys and their backups into the working directory.
 
-    ``nodes`` is of 0.9.0, ``prepared`` is that after the steps for its upgrade, and ``effects`` has log format 1.
+    ``nodes`` is of 0.9.0, ``prepared`` is that after the steps for its upgrade, and ``effects``
+    has log format 1.
     """
     with tarfile.open(RECORDED / f"{name}.tar.xz") as archive:
         # The argument `filter` is missing before Python 3.11.4.

@@ -107,10 +107,11 @@ async def _require_restorable(
     """Try the snapshot, which is about to become the only copy of the state."""
     if archive is None:
         raise StorageMismatch(f"this log of mosaik 0.9 needs its snapshot, but {NO_STORE}")
-    host.suspend()  # The group restores the machine again once it runs.
     try:
         await archive.verify(snapshot)
-        await contents.restore(host.machine, archive, snapshot, host.applier.isolation)
+        if internals_of(host.machine).runner is not None:  # The conversion may fail.
+            host.suspend()  # The group restores the machine again once it runs.
+            await contents.restore(host.machine, archive, snapshot, host.applier.isolation)
     except (ApplyError, InvalidSnapshot, SnapshotUnavailable) as error:
         reason = error.__cause__ if isinstance(error, ApplyError) else error
         raise StorageMismatch(

@@ -47,7 +47,7 @@ async def assert_refused(name: str, machine: Any, reason: str) -> None:
 
 
 async def test_snapshot_of_a_machine_keeps_state_events_and_timers_and_runs_no_hook() -> None:
-    model = MachineHarness(Depot())
+    model = MachineHarness(Depot)
     for name in NAMES:
         model.execute(Depot.add(name))
     async with running("depot", Depot()) as (_, group):

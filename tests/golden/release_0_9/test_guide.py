@@ -1,4 +1,4 @@
-"""The steps of docs/how-to/upgrade-from-0.9.md, on three processes of 0.9.0 from this repository's history."""
+"""The steps of docs/how-to/upgrade-from-0.9.md, on three processes of 0.9.0 from the git history."""
 
 import asyncio
 import shutil
