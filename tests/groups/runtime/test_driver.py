@@ -315,7 +315,7 @@ async def test_follower_gathers_longer_on_node_with_more_groups(
     monkeypatch.setattr(BondTable, "send", Mock())
     harness, loop = await replicating(), asyncio.get_running_loop()
     harness.core.is_leader = False
-    harness.driver._group_ids = dict.fromkeys([b"a", b"b", b"c"]).keys()
+    harness.driver._pacer._groups = dict.fromkeys([b"a", b"b", b"c"]).keys()
     before, wait = loop.time(), 3 * pacing._APPLY_DELAY
     await harness.run_routine_step(sends=True)
-    assert before + wait <= harness.driver._gather_until <= loop.time() + wait
+    assert before + wait <= harness.driver._pacer._gather_until <= loop.time() + wait

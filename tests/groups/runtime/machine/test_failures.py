@@ -124,7 +124,7 @@ async def test_failed_commands_of_a_batch_leave_no_trace_even_after_restart_with
         assert await group.query(Ledger.all()) == [1, 2, 3]
         events = aiter(watch(group, "item", since=0))
         assert [(await anext(events)).value for _ in range(3)] == [1, 2, 3]
-    assert sum(each.exc_info is not None for each in caplog.records) == 3
+    assert sum(each.exc_info is not None for each in caplog.records) == 1  # one per kind and second
 
 
 async def test_failed_timer_is_consumed_and_later_timers_fire(tmp_path: Path) -> None:
