@@ -22,6 +22,7 @@ from mosaik.groups.clients.lanes import Lanes
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.machines.values.sets import StableFrozenSet, StableSet
 from mosaik.machines.values.shapes import STANDARD
+from mosaik.machines.values.table import Table
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
@@ -44,6 +45,7 @@ _VALUES: Final[list[tuple[Any, str]]] = [
         "949203c41396ab64656661756c7464696374a12e9090c3c2a161019200c40a96a3696e74a09090c2c3",
     ),
     (Counter("a"), "939202c40f96a7436f756e746572a12e9090c3c2a16101"),
+    (Table({"a": 1}), "939202c40d96a55461626c65a12e9090c3c2a16101"),
     (date(2026, 1, 2), "929201c40c96a464617465a12e9090c2c2ce000b4922"),
     (
         datetime(2026, 1, 2, 3, 4, 5, 6, tzinfo=UTC),

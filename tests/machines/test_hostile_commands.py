@@ -72,9 +72,10 @@ class Payloads:
                 return [draw(of.item_type) for _ in range(rng.randrange(4) if depth < 8 else 0)]
             case inspect.BytesType():
                 return rng.choice([b"", b"\xc1", b"\xc0", *[encode(draw(self._element))] * 20])
+            case inspect.LiteralType():
+                return rng.choice(of.values)
             case _:
-                is_literal = isinstance(of, inspect.LiteralType)
-                return rng.choice(of.values if is_literal else SCALARS[type(of)])
+                return rng.choice(SCALARS[type(of)])
 
 
 @dataclass

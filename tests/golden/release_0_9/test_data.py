@@ -32,7 +32,7 @@ def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def stored(name: str) -> list[Any]:
     with open_offline("sqlite", data_dir=Path(name)) as store:
-        log = store.log(*store.logs())
+        log = store.log(store.logs()[0])
         snapshots = [each.read_bytes() for each in files(Path(name))]
         return [log.hard_state, log.last_pruned, log.last_id, log.snapshot, snapshots]
 
@@ -103,7 +103,7 @@ async def test_upgraded_log_opens_after_the_old_release_has_rewritten_its_hard_s
     async with running("new", Depot()) as (_, group):
         await group.execute(Depot.add("kiwi"))
     with open_offline("sqlite", data_dir=Path("new")) as store:
-        log = store.log(*store.logs())
+        log = store.log(store.logs()[0])
         log.write(WriteBatch(hard_state=replace(log.hard_state, log_format=0)))
     async with running("new", Depot()) as (_, group):
         assert "kiwi" in await group.query(Depot.describe())

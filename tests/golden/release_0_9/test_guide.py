@@ -20,19 +20,8 @@ MODULE = "tests.golden.release_0_9.machines"
 def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Work in a directory with the package of 0.9.0, which `python -m mosaik` finds first."""
     monkeypatch.chdir(tmp_path)
-    command = [
-        "git",
-        "-c",
-        "safe.directory=*",
-        "-C",
-        ROOT,
-        "archive",
-        "-o",
-        tmp_path / "old.zip",
-        RELEASE,
-        "mosaik",
-        "migrations",
-    ]
+    command = ["git", "-c", f"safe.directory={ROOT}", "-C", str(ROOT), "archive"]
+    command += ["-o", str(tmp_path / "old.zip"), RELEASE, "mosaik", "migrations"]
     if (
         not shutil.which("git")
         or subprocess.run(command, check=False, capture_output=True).returncode

@@ -205,7 +205,7 @@ async def restore(
         else:
             old_snapshot.convert(runner, chain([first], rest), snapshot.metadata.machine.version)
 
-    return await _read(machine, archive, snapshot, partial(run, consume))
+    return await _read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
 
 
 async def _read(
