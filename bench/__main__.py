@@ -13,6 +13,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -70,7 +71,9 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     parser.add_argument("--rivals", nargs="*", choices=RIVALS, default=list(RIVALS))
-    parser.add_argument("--against", default=baseline.COMMIT, help="the commit of `baseline`")
+    parser.add_argument(
+        "--against", default=baseline.COMMIT, help="the commit of `baseline` and `records`"
+    )
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
@@ -131,9 +134,13 @@ def _etcd_protocol(options: argparse.Namespace) -> Report:
     return Report(tables(comparison), comparison)
 
 
-def _baseline(options: argparse.Namespace) -> Report:
+def _baseline(options: argparse.Namespace, *, only_records: bool = False) -> Report:
     measured = baseline.run(
-        options.stores[-1], commit=options.against, runs=options.runs, seconds=options.seconds
+        options.stores[-1],
+        commit=options.against,
+        runs=options.runs,
+        seconds=options.seconds,
+        only_records=only_records,
     )
     return Report.of_tables(run_async(measured))
 
@@ -206,12 +213,13 @@ def _streams(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(run(options.items, min(options.runs, 3))))
 
 
-PARTS = {
+PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "storage": _storage,
     "groups": _groups,
     "delay": _delay,
     "etcd-protocol": _etcd_protocol,
     "baseline": _baseline,
+    "records": partial(_baseline, only_records=True),
     "machines": _machines,
     "snapshots": _snapshots,
     "failures": _failures,
@@ -223,8 +231,8 @@ PARTS = {
     "flood": _flood,
     "encryption": _encryption,
 }
-#: The parts that run by default. `baseline` compares two commits, so it is for contributors.
-PUBLISHED = [name for name in PARTS if name != "baseline"]
+#: The parts that run by default. The other two compare commits, so they need a clone.
+PUBLISHED = [name for name in PARTS if name not in ("baseline", "records")]
 
 
 def _machine() -> str:

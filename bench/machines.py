@@ -1,7 +1,7 @@
 """Compares a `Machine` with the same state machine written by hand, through a three-member group.
 
 The members share one process and keep their logs in memory. That gives the state machine the largest
-share of the work that it can have: every command is applied three times, and nothing waits for a disk.
+share of the work that it can have: nothing waits for a disk.
 """
 
 from __future__ import annotations

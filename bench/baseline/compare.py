@@ -8,13 +8,14 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import product
 from pathlib import Path
 from statistics import median
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bench import many_groups
 from bench.baseline import counted
@@ -51,16 +52,17 @@ class _Version(NamedTuple):
     directory: Path
 
 
-async def run(storage: str, *, commit: str, runs: int, seconds: float) -> str:
+async def run(storage: str, *, commit: str, runs: int, seconds: float, only_records: bool) -> str:
     """Measure both versions in turn, ``runs`` times, and return a table of the medians."""
     figures: defaultdict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
     parts = [_key_value, _typed, _many_groups, _observer, _replay, _start]
+    parts = [_records] * runs if only_records else [*parts * runs, _counts]
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         try:
             sources = (_install(Path(name), commit), ROOT)
         except NotRun as reason:
             return f"Not run: {reason}"
-        for part, side in product([*parts * runs, _counts], (0, 1)):
+        for part, side in product(parts, (0, 1)):
             with tempfile.TemporaryDirectory(dir=name) as directory:
                 version = _Version(_wrapper(sources[side]), storage, seconds, Path(directory))
                 GroupKey.generate().write_file(version.directory / "group.key")
@@ -71,7 +73,7 @@ async def run(storage: str, *, commit: str, runs: int, seconds: float) -> str:
     for what, sides in figures.items():
         before, now = map(median, sides)
         places = 2 if before < 20 else 0
-        lines.append(f"| {what} | {before:,.{places}f} | {now:,.{places}f} | {now / before:.2f} |")
+        lines.append(f"| {what} | {before:,.{places}f} | {now:,.{places}f} | {now / before:.3g} |")
     return "\n".join(lines)
 
 
@@ -208,3 +210,60 @@ async def _replay(version: _Version) -> _Figures:
     async with _node(version, "alone", "alone", ["127.0.0.1:0"]) as node:
         rate = await node.request("replayed", index=index, timeout=300)
     return {"Entries replayed, per second": rate}
+
+
+async def _records(version: _Version) -> _Figures:
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    async with AsyncExitStack() as stack:
+
+        async def start(number: int) -> Process:
+            others = [each for each in addresses if each != addresses[number]]
+            node = _node(version, "bank", f"node-{number}", [addresses[number], *others])
+            return await stack.enter_async_context(node)
+
+        nodes = [await start(number) for number in range(3)]
+        await asyncio.gather(*(each.request("online", timeout=60) for each in nodes))
+        at = [await each.request("is_leader") for each in nodes].index(True)
+        leader = nodes.pop(at)
+        figures = await _commands_on_records(leader, nodes)
+        started = time.perf_counter()
+        await leader.kill()
+        await nodes[0].request("deposit", callers=1, each=1, shares=1, timeout=60)
+        figures["From the leader's kill to a result, ms"] = (time.perf_counter() - started) * 1e3
+        restarted = await start(at)
+        await restarted.request("online", timeout=60)
+        figures["Restart from the snapshot, without imports, CPU ms"] = await _cpu([restarted])
+        for kind in "mutable", "frozen", "numbers":
+            if kind != "mutable":
+                await restarted.request("open", kind=kind, timeout=300)
+            scans = [await restarted.request("scan", kind=kind, timeout=60) for _ in range(4)]
+            figures[f"First scan, {kind}, CPU ms"] = scans[0] * 1e3
+            figures[f"Later scans, {kind}, CPU ms"] = median(scans[1:]) * 1e3
+    return figures
+
+
+async def _cpu(nodes: Sequence[Process]) -> float:
+    """Return the CPU milliseconds of the nodes, once all have applied as much as the first."""
+    _, index = await nodes[0].request("cpu")
+    times: list[float] = [(await it.request("cpu", index=index, timeout=60))[0] for it in nodes]
+    return sum(times) * 1e3
+
+
+async def _commands_on_records(leader: Process, followers: Sequence[Process]) -> _Figures:
+    nodes = [leader, *followers]
+
+    async def cost(targets: Sequence[Process], operation: str, **arguments: Any) -> float:
+        before = await _cpu(nodes)
+        await asyncio.gather(*(it.request(operation, timeout=300, **arguments) for it in targets))
+        return await _cpu(nodes) - before
+
+    await leader.request("open", kind="mutable", timeout=300)
+    updates = await cost([leader], "deposit", callers=256, each=100, shares=1)
+    figures = {"Update of one record, 256 in flight, CPU µs": updates * 1e3 / (256 * 100)}
+    figures["Snapshot, CPU ms"] = await cost(nodes, "snapshot")
+    figures["Memory of the leader, MiB"] = resident_mib(leader.pid)
+    figures["Memory of a follower, MiB"] = resident_mib(followers[0].pid)
+    for name, shares in ("valid", 1), ("failing", 0):
+        spent = await cost([leader], "deposit", callers=1, each=5, shares=shares)
+        figures[f"One {name} command at a time, CPU ms"] = spent / 5
+    return figures

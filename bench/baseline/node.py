@@ -1,7 +1,7 @@
 """A node that runs on both versions, because it uses only the API that they share.
 
 ``python -m bench.baseline.node ROLE DIRECTORY STORAGE ADDRESS BOOTSTRAP...`` answers requests on its
-standard input. The role is ``voter``, ``observer`` or ``alone``.
+standard input. The role is ``voter``, ``observer``, ``alone``, or ``bank`` for a voter with a `Machine`.
 """
 
 from __future__ import annotations
@@ -11,18 +11,22 @@ import json
 import sys
 from functools import partial
 from pathlib import Path
-from time import perf_counter
+from time import perf_counter, process_time
 from typing import Any
 
 import uvloop
 
+from bench.baseline import records
 from bench.load import KEYS, VALUE, ClosedLoop, key_names
 from mosaik import ConsensusConfig, Group, GroupKey, Network, SnapshotPolicy
 from mosaik.groups.config import Observer
-from mosaik.machines import Map
+from mosaik.machines import Map, StateMachine
 
+_IMPORTED = process_time()
 _CONFIGS = {
     "voter": ConsensusConfig(bootstrap_expect=3),
+    # On a slow host, a scan of all records exceeds a quarter of the default election timeout.
+    "bank": ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.2, election_timeout=6.0),
     "observer": ConsensusConfig(bootstrap_expect=3, leadership=Observer()),
     "alone": ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.1),
 }
@@ -30,6 +34,12 @@ _CONFIGS = {
 
 async def _online(group: Group[Any, Any, Any]) -> None:
     await group.when().online()
+
+
+async def _cpu(group: Group[Any, Any, Any], index: int = 0) -> tuple[float, int]:
+    """Wait until ``index`` is applied. Return the CPU seconds since the imports, and the applied index."""
+    await group.when().committed().reaches(index)
+    return process_time() - _IMPORTED, int(group.committed)
 
 
 async def _load(group: Group[Any, Any, Any], outstanding: int, seconds: float) -> float:
@@ -64,15 +74,18 @@ async def _serve(role: str, directory: str, storage: str, listen: str, *bootstra
     key = GroupKey.from_file(Path(directory).with_name("group.key"))
     async with Network("baseline", data_dir=directory, listen=listen, bootstrap=bootstrap) as node:
         builder = node.groups().with_key(key).with_consensus_config(_CONFIGS[role])
-        if role == "alone":  # Keep the whole log for replay.
+        if role in ("alone", "bank"):  # Keep the whole log, and take snapshots only on request.
             builder = builder.with_snapshots(SnapshotPolicy(enabled=False))
-        stage = builder.with_state_machine(Map(str, str)).with_log_storage(storage)
+        machine: StateMachine[Any, Any, Any] = records.Bank() if role == "bank" else Map(str, str)
+        stage = builder.with_state_machine(machine).with_log_storage(storage)
         async with stage.join() as group:
             operations: dict[str, Any] = {
                 "online": _online,
                 "load": _load,
                 "fill": _fill,
                 "replayed": _replayed,
+                "cpu": _cpu,
+                **records.OPERATIONS,
             }
             while line := await asyncio.to_thread(sys.stdin.readline):
                 request = json.loads(line)
