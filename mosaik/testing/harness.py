@@ -27,7 +27,7 @@ _START_MS: Final = 1_700_000_000_000
 
 
 class StateChanged(AssertionError):
-    """A query, or a command that raised `Rejected`, changed the state of a `StateMachine`."""
+    """A query changed the state, or a command of a `StateMachine` did before it raised `Rejected`."""
 
 
 class MachineHarness(Generic[C, Q, R]):
@@ -78,6 +78,7 @@ class MachineHarness(Generic[C, Q, R]):
         self._runner = internals.runner
         if self._runner is not None:
             self._runner.join(self._context, Budget)
+            self._runner.on_modified = _report_modified
 
     def _apply(self, machine: Any, payload: bytes, context: ApplyContext) -> Any:
         (result,) = machine.apply_batch([(self._decode(payload), context)])
@@ -97,7 +98,7 @@ class MachineHarness(Generic[C, Q, R]):
             Rejected: The machine refused the command.
             CodecError: The command is not of the machine's command type.
             VersionNotInForce: The command needs a later version.
-            StateChanged: The machine refused the command after it changed its state.
+            StateChanged: A `StateMachine` refused the command after it changed its state.
             SnapshotDiffers: The second machine behaved differently.
         """
         (payload,) = self._codec.encode([command])
@@ -243,6 +244,12 @@ class MachineHarness(Generic[C, Q, R]):
     def _require_unchanged(self, before: dict[str, str], subject: str) -> None:
         if changed := _differing(before, _state_of(self.machine)):
             raise StateChanged(f"{subject} changed {changed}")
+
+
+def _report_modified(query: object, names: list[str]) -> None:
+    raise StateChanged(
+        f"{preview(query)} is a query, but changed {', '.join(names)}. A group would discard that"
+    )
 
 
 def _state_of(machine: object) -> dict[str, str]:

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import copy
 import os
 import subprocess
 import sys
-import weakref
-from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
@@ -16,6 +13,7 @@ import pytest
 
 from mosaik import Machine, Rejected, command, query
 from mosaik.errors import CodecError, ConfigError
+from mosaik.machines import ApplyContext, Map
 from mosaik.testing import MachineHarness, SnapshotDiffers, StateChanged, assert_snapshot_equivalent
 from tests.machines.test_machine import Seats, SeatsV2
 
@@ -63,71 +61,12 @@ def test_snapshot_is_unaffected_by_later_changes_in_place() -> None:
     assert_snapshot_equivalent(Mixed, [*fills, Mixed.take()])
 
 
-@dataclass
-class Box:
-    number: int
-
-
 class Lists(Machine, name="lists"):
     lists: dict[int, list[int]] = {}
 
     @query
     def clear(self) -> None:
         self.lists = {}
-
-
-def many_lists() -> Lists:
-    machine = Lists()
-    machine.lists = {key: [key] for key in range(300)}
-    return machine
-
-
-ACCESSES: dict[str, Callable[[Any], Any]] = {
-    "subscript": lambda it: it[299],
-    "get": lambda it: it.get(299),
-    "pop": lambda it: it.pop(299),
-    "popitem": lambda it: it.popitem()[1],
-    "setdefault": lambda it: it.setdefault(299, []),
-    "values": lambda it: list(it.values())[-1],
-    "items": lambda it: list(it.items())[-1][1],
-    "copy": lambda it: it.copy()[299],
-    "copy.copy": lambda it: copy.copy(it)[299],
-    "unpacking": lambda it: {**it}[299],
-    "left operand": lambda it: (it | {})[299],
-    "right operand": lambda it: ({0: [0]} | it)[299],
-}
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("access", ACCESSES)
-def test_snapshot_of_a_large_dict_is_unaffected_by_any_access_to_its_values(access: str) -> None:
-    machine, without_snapshot, restored = many_lists(), many_lists(), Lists()
-    chunks = machine.snapshot()
-    list(machine.snapshot())  # A later snapshot that ends first must not end the protection.
-    for each in (machine, without_snapshot):
-        ACCESSES[access](each.lists).append(-1)
-    restored.restore(chunks)
-    assert restored.lists == many_lists().lists
-    assert machine.lists == without_snapshot.lists
-
-
-def test_snapshot_leaves_the_objects_of_a_large_dict_in_place() -> None:
-    machine = many_lists()
-    first = machine.lists[1]
-    chunks = machine.snapshot()
-    assert machine.lists[1] is first
-    list(chunks)
-    assert machine.lists[1] is first
-
-
-def test_abandoned_snapshot_keeps_no_value_alive() -> None:
-    machine: Any = many_lists()
-    machine.lists[0] = kept = Box(0)
-    chunks, reference = machine.snapshot(), weakref.ref(kept)
-    del machine.lists[0], kept
-    assert reference() is not None
-    del chunks
-    assert reference() is None
 
 
 def test_query_that_assigns_state_fails() -> None:
@@ -139,6 +78,7 @@ def test_query_that_assigns_state_fails() -> None:
 def test_large_state_is_restored_in_order_from_bounded_chunks() -> None:
     source, target = filled(9000), filled(3)
     source.nested.clear()
+    source.queue.clear()
     chunks = list(source.snapshot())
     target.restore(chunks)
     assert max(map(len, chunks)) < 30_000
@@ -185,33 +125,20 @@ def test_sets_give_equal_results_and_digests_under_another_hash_seed() -> None:
     assert output.strip() == replica_output()
 
 
-def test_restore_refuses_an_unknown_attribute_and_a_truncated_snapshot() -> None:
+def test_restore_refuses_a_truncated_snapshot() -> None:
     new = SeatsV2()
     new.count = 1
-    with pytest.raises(CodecError, match="'count', which Seats does not declare"):
-        Seats().restore(new.snapshot())
     with pytest.raises(CodecError, match="incomplete"):
         SeatsV2().restore(list(new.snapshot())[:-1])
 
 
-def test_subclass_can_append_its_own_chunks() -> None:
-    class WithBlob(Seats):
-        def __init__(self) -> None:
-            self.blob = bytearray()
-
-        def snapshot(self) -> Iterable[bytes]:
-            return [*super().snapshot(), bytes(self.blob)]
-
-        def restore(self, chunks: Iterable[bytes]) -> None:
-            remaining = iter(chunks)
-            super().restore(remaining)
-            self.blob = bytearray(next(remaining))
-
-        @command
-        def write(self, data: bytes) -> None:
-            self.blob += data
-
-    assert_snapshot_equivalent(WithBlob, [WithBlob.reserve("A1"), WithBlob.write(b"x")])
+@pytest.mark.parametrize(
+    "member", ["apply", "apply_batch", "last_applied", "reset", "restore", "snapshot"]
+)
+def test_machine_that_would_bypass_its_rows_is_pointed_to_state_machine(member: str) -> None:
+    mixin = type("Mixin", (), {member: print})
+    with pytest.raises(ConfigError, match=f"Own overrides {member},.*StateMachine"):
+        type("Own", (mixin, Seats), {})
 
 
 _numbers = count()
@@ -234,16 +161,35 @@ class Faulty(Machine, name="faulty"):
         return next(_numbers)
 
 
-def test_harness_reports_a_state_change_by_a_rejected_command_or_a_query() -> None:
-    with pytest.raises(StateChanged, match=r"reject_late.*too late.*changed one"):
-        MachineHarness(Faulty).execute(Faulty.reject_late())
+def test_harness_reports_a_state_change_by_a_query() -> None:
     with pytest.raises(StateChanged, match="is a query, but changed one"):
         MachineHarness(Faulty).query(Faulty.write())
 
 
-def test_harness_reports_nondeterminism() -> None:
-    with pytest.raises(SnapshotDiffers, match="differ in the result"):
-        MachineHarness(Faulty).execute(Faulty.number())
+def test_harness_allows_a_machine_late_rejections_and_nondeterminism() -> None:
+    faulty = MachineHarness(Faulty)
+    with pytest.raises(Rejected, match="too late"):
+        faulty.execute(Faulty.reject_late())
+    assert faulty.machine.one == []
+    assert faulty.execute(Faulty.number()) + 1 == next(_numbers)
+
+
+class Replayed(Map[str, int]):
+    def __init__(self) -> None:
+        super().__init__(str, int)
+
+    def apply(self, command: Any, context: ApplyContext) -> Any:
+        self.last = next(_numbers)
+        if command.key == "late":
+            raise Rejected("too late")
+
+
+@pytest.mark.parametrize(("key", "error"), [("late", StateChanged), ("a", SnapshotDiffers)])
+def test_harness_reports_late_rejections_and_nondeterminism_of_a_state_machine(
+    key: str, error: type[Exception]
+) -> None:
+    with pytest.raises(error, match="last"):
+        MachineHarness(Replayed).execute(Map.Put(key, 1))
 
 
 def test_undeclared_mutable_record_is_refused() -> None:

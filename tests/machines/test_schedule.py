@@ -10,10 +10,10 @@ import pytest
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.bonds.quiescence import Quiescence
-from mosaik.machines import ApplyContext, LogId
 from mosaik.machines.declarations import schedule
-from mosaik.machines.declarations.schedule import FireTimer, Schedule
-from mosaik.primitives.position import Cursor
+from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.evaluation.runner import Runner
+from mosaik.machines.rows.store import Rows
 from mosaik.testing import MachineHarness, assert_snapshot_equivalent
 from tests.coordination.cluster import Cluster, simulated
 from tests.planting import edits, returns
@@ -92,10 +92,19 @@ def rejection_changes_no_timer() -> None:
 @pytest.mark.parametrize(
     ("scenario", "bug"),
     [
-        (fire_in_order_once_and_never_early, (Schedule.take, "timer.due_ms > time_ms", "False")),
-        (fire_in_order_once_and_never_early, (Schedule.take, "timer != self.queue[0]", "False")),
-        (fire_in_order_once_and_never_early, (Schedule.snapshot, "self.timers.values()", "")),
-        (rejection_changes_no_timer, (Schedule.discard, "self.staged.clear()", "pass")),
+        (
+            fire_in_order_once_and_never_early,
+            (Runner.run, "timer.due_ms > context.time_ms", "False"),
+        ),
+        (
+            fire_in_order_once_and_never_early,
+            (Runner.run, "first_timer(draft.rows)", "draft.timer(command.key)"),
+        ),
+        (fire_in_order_once_and_never_early, (vars(Rows)["_drain"], "self.heads.items()", "()")),
+        (
+            rejection_changes_no_timer,
+            (vars(Runner)["_evaluate"], "detach(rejection))", "rejection), transaction.changes()"),
+        ),
     ],
     ids=["early", "out of order", "not in snapshots", "kept after rejection"],
 )
@@ -127,7 +136,7 @@ def test_full_schedule_refuses_growth_until_a_timer_ends(monkeypatch: pytest.Mon
     for key in "abab":
         harness.execute(Bell.set(key, 1))
     harness.restart()
-    with pytest.raises(ConfigError, match="2 timers have reached the limit"):
+    with pytest.raises(ConfigError, match="timers have reached the limit"):
         harness.execute(Bell.set("c", 1))
     harness.advance(1)
     harness.execute(Bell.set("c", 1))
@@ -162,7 +171,7 @@ def test_schedule_refuses_invalid_arguments(how: int) -> None:
 
 
 def test_query_cannot_change_timers() -> None:
-    with pytest.raises(ConfigError, match="would change only this replica"):
+    with pytest.raises(ConfigError, match="cannot change the state"):
         MachineHarness(BellV2).query(BellV2.sneak())
 
 
@@ -171,15 +180,6 @@ def test_inherited_method_schedules_a_command_that_the_subclass_extended() -> No
     harness.execute(Bell.set("a", 1))
     harness.advance(1)
     assert len(harness.query(Bell.heard())) == 1
-
-
-def test_machine_with_own_durable_state_cannot_schedule() -> None:
-    class Durable(Bell):
-        def last_applied(self) -> LogId | None:
-            return None
-
-    with pytest.raises(ConfigError, match="would lose timers"):
-        Durable().apply(Bell.set("a", 1), ApplyContext(Cursor(1, 1), 0, b""))
 
 
 def execute(cluster: Cluster, request: Any) -> Any:

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-The timers are rows, sorted by due time and key. The leader proposes a `FireTimer` when it expects the earliest
+The timers are rows, sorted by due time and key. The leader proposes a `FireTimer` when it expects the first
 timer to be due, and decides from the entry's log time when it runs that: if the timer is the earliest and is
 due, the leader removes it and runs its command. Any other `FireTimer` does nothing. So a timer fires once, in
 order and never early, even if it is proposed twice.

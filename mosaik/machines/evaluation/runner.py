@@ -105,6 +105,8 @@ class Runner:
         #: None until the machine has joined.
         self.query_context: Callable[[], ApplyContext] | None = None
         self._query_budget: Callable[[], Budget] = Budget
+        #: For tests: gets a query and the attributes that it modified in vain.
+        self.on_modified: Callable[[Any, list[str]], None] | None = None
         #: The attributes of a machine that has not joined, as far as they were used.
         self._plain: Final[dict[str, Any]] = {}
         self._staged: Rows | None = None
@@ -259,6 +261,8 @@ class Runner:
             refusal = detach(rejection)
         else:
             check()
+            if self.on_modified is not None and (names := transaction.modified()):
+                self.on_modified(query, names)
             return result
         finally:
             self.current.transaction = None
@@ -341,6 +345,10 @@ class Runner:
             run(partial(self._machine.on_new_cluster, start, origin), reached, (DROP, ORIGIN))
         for each in range(reached + 1, version + 1):
             run(partial(self._machine.migrate, each), each, (DEFINE, MIGRATED, VALUE, each))
+        if version == self._machine.version:  # An earlier version may lack the attribute.
+            defaults = self._open(draft.rows, budget.check, is_query=False).large_defaults()
+            draft.rows.apply(defaults)
+            effects.changes += defaults
         return split_effects(effects, budget)
 
     def stage(self, part: bytes) -> None:
@@ -371,7 +379,8 @@ class Runner:
         self.discard_staged()
         self._plain.clear()
         self.history.clear()
-        self.rows.clear()
+        old, self.rows = self.rows, Rows()
+        old.clear()
 
     def snapshot(self) -> Iterator[bytes]:
         rows = self._visible_rows().snapshot()
@@ -391,7 +400,9 @@ class Runner:
                 "release of mosaik that wrote it"
             )
         self.reset()
-        self.rows.restore(restore_events(self.history, remaining))
+        rows = Rows()
+        rows.restore(restore_events(self.history, remaining))
+        self.rows = rows
 
 
 def _too_large(size: int, room: int) -> CodecError:

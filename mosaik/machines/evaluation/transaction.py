@@ -52,6 +52,7 @@ from mosaik.machines.views.mappings import (
 )
 from mosaik.machines.views.sets import SetView
 from mosaik.machines.views.view import View, elements_of
+from mosaik.primitives.encoding.annotations import annotations_within, class_in
 
 _VIEWS: Final[dict[type, type[View]]] = {
     dict: DictView,
@@ -63,6 +64,8 @@ _VIEWS: Final[dict[type, type[View]]] = {
     StableSet: SetView,
     deque: DequeView,
 }
+#: A default with more elements gets its rows in advance, because a command may lack the time.
+_LARGE_DEFAULT: Final = 100
 _LARGE_ROW: Final = 16 << 10
 
 log = logging.getLogger("mosaik.groups")
@@ -143,6 +146,8 @@ class Transaction:
         attribute = self._workspace.attributes[name]
         if self.access.is_query:
             raise changed_by_query(f"assigned {attribute.where}")
+        if name in self._loaded and value is not self._values[name]:
+            del self._loaded[name]
         is_kept = isinstance(value, View) and attribute.has_rows(value.__class__)
         self._values[name] = value if is_kept else attribute.stored(value)
 
@@ -152,8 +157,9 @@ class Transaction:
             return self._split(attribute, attribute.initial())
         kind, cell = head
         if kind == VALUE:
+            value = access.decode(cell, where, access.is_query)
             self._loaded[name] = cell
-            return access.decode(cell, where, access.is_query)
+            return value
         if (empty := self._workspace.empties.get(cell)) is None:
             empty = remember(self._workspace.empties, cell, access.decode(cell, where, False))
         elements = Elements(access, where, empty, access.rows.collections[name], name)
@@ -207,6 +213,20 @@ class Transaction:
             changes += self.timers.changes()
         return changes
 
+    def large_defaults(self) -> list[Change]:
+        """Return the changes that give each large default its rows."""
+        changes: list[Change] = []
+        for name, attribute in self._workspace.attributes.items():
+            is_due = _is_large(attribute.default) and name not in self.access.rows.heads
+            if is_due and isinstance(view := self.get(name), View):
+                changes += self._define(name, elements_of(view))
+        return changes + intern_headers(self.access.rows, self.access.headers)
+
+    def modified(self) -> list[str]:
+        """Return the attributes whose values a query modified. Reading a `defaultdict` may do that."""
+        names = {change[1] for change in self.changes()} & self._values.keys()
+        return sorted(name for name in names if not _may_fill(self._workspace.attributes[name]))
+
     def _save_value(self, name: str, attribute: Attribute, value: Any) -> list[Change]:
         old, default = self._loaded.get(name, UNSAVED), self._workspace.default_cells[name]
         cell = self.access.save(value, old, attribute.where, (str, attribute.where))
@@ -219,7 +239,8 @@ class Transaction:
     def _save_whole(self, name: str, attribute: Attribute, elements: Elements) -> list[Change]:
         changes = self._define(name, elements)
         default = attribute.default
-        if default.__class__ in _VIEWS and len(default) == elements.rows.count:
+        is_kept = _is_large(default) and name in self.access.rows.heads
+        if default.__class__ in _VIEWS and len(default) == elements.rows.count and not is_kept:
             view = self._split(attribute, attribute.initial())
             if isinstance(view, View) and pack(changes) == pack(
                 self._define(name, elements_of(view))
@@ -242,6 +263,15 @@ class Transaction:
         self.access.close()
         for elements in self._opened:
             elements.close()
+
+
+def _is_large(default: Any) -> bool:
+    return default.__class__ in _VIEWS and len(default) > _LARGE_DEFAULT
+
+
+def _may_fill(attribute: Attribute) -> bool:
+    classes = (class_in(part) for _, part in annotations_within(attribute.of))
+    return isinstance(attribute.default, defaultdict) or defaultdict in classes
 
 
 def _emptied(container: Any) -> Any:

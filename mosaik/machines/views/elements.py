@@ -14,6 +14,7 @@ readers: a command could force a change on a frozen record, and then fail.
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from operator import itemgetter
 from typing import Any, Final, NoReturn
 
 from mosaik.errors import ConfigError
@@ -162,7 +163,7 @@ class Elements:
     ) -> Iterator[Iterable[Any]]:
         for places, cells, values in leaves:
             self.access.check()
-            keys = map(self.key, cells) if self.rows.has_encoded_keys else cells
+            keys = self._keys(cells) if what != VALUES and self.rows.has_encoded_keys else cells
             if what == KEYS:
                 yield keys
             else:
@@ -171,11 +172,19 @@ class Elements:
             if self.resizes != resizes:
                 raise RuntimeError(on_resize)
 
+    def _keys(self, cells: list[Any]) -> Iterable[Any]:
+        exact = map(itemgetter(1), map(split_key, cells)) if self.rows.is_indexed else cells
+        try:
+            return [*map(self.access.codec.immutable.__getitem__, exact)]
+        except (KeyError, TypeError):  # A key is not cached, or is its own cell.
+            return map(self.key, cells)
+
     def _decoded(self, places: list[Any], cells: list[Cell]) -> Iterable[Any]:
         try:
-            return [*map(self.access.codec.immutable.__getitem__, cells)]
+            values: Iterable[Any] = itemgetter(*cells)(self.access.codec.immutable)
         except KeyError:
             return map(self.value, places, cells)
+        return values if len(cells) > 1 else (values,)
 
     def _follow(
         self, what: int, reverse: bool, on_resize: str, resizes: int, bounds: list[Any]

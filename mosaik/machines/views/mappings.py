@@ -50,7 +50,8 @@ class _Items(_Column, ItemsView[Any, Any]):
     def __contains__(self, item: Any) -> bool:
         match item:
             case tuple((_, _)):  # The inherited method would fill a `defaultdict`.
-                return item[1] in [self._mapping.get(item[0], _MISSING)]
+                value = self._mapping.get(item[0], _MISSING)
+                return bool(value is item[1] or value == item[1])
             case _:
                 return False
 

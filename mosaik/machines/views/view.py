@@ -1,6 +1,6 @@
 """The base class of all views.
 
-A view does not derive from the container that it stands for, because code in C, such as a JSON encoder, would
+A view does not derive from the container it stands for, because code in C, such as a JSON encoder, would
 read the empty base object. Such code raises `TypeError` instead. Like `weakref.proxy`, a view reports the real
 `__class__`, so `isinstance` holds, and it is copied, saved and returned as the real container.
 

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
+from mosaik.errors import Rejected
+from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
@@ -86,6 +88,8 @@ class _Script:
         machine.reset()
         end = ApplyContext(Cursor(1, self.length), _START_MS + 1000 * self.length, bytes(32))
         internals_of(machine).set_query_context(lambda: end)
+        if (runner := internals_of(machine).runner) is not None:
+            runner.join(lambda: end, Budget)
         self._apply(machine, 0, count)
         return machine
 
@@ -103,7 +107,7 @@ class _Script:
             command = self._codec.decode(encoded)
             name = f"the result of command {index}, {_repr.repr(command)},"
             context = ApplyContext(Cursor(1, index), _START_MS + 1000 * (index - 1), bytes(32))
-            (result,) = Isolation().run(machine.apply_batch, [(command, context)])
+            result = Isolation().run(_result_of, machine, command, context)
             results[name] = _describe(name, result)
             _modify(result)
         return results
@@ -113,6 +117,16 @@ class _Script:
         for query in self._queries:
             values[f"the result of {query!r}{when}"] = Isolation().run(machine.query, query)
         return {name: _describe(name, value) for name, value in values.items()}
+
+
+def _result_of(machine: _Machine, command: Any, context: ApplyContext) -> Any:
+    if (runner := internals_of(machine).runner) is None:
+        (result,) = machine.apply_batch([(command, context)])
+        return result
+    try:
+        return runner.execute(command, context)
+    except Rejected as rejection:
+        return rejection
 
 
 def _check_cut(script: _Script, cut: int) -> None:

@@ -1,6 +1,5 @@
 """The entry point, which can be imported without the optional dependencies of the search."""
 
-import os
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -24,15 +23,12 @@ def check_machine(
 
     * a command raises anything but `Rejected`, or a query anything but that or a `LookupError`;
     * a step takes two seconds of CPU time;
-    * a query or a rejected command changes the state;
-    * a replica that is restored from a snapshot differs;
-    * the state or a command's result depends on the clock, its zone, a random value or hash order;
-    * an event cannot be encoded;
+    * a query changes the state;
+    * a row, an event or a command's result cannot be saved, or one object is in two rows;
     * the invariant does not hold.
 
-    The check of hash order starts two processes with `multiprocessing`, which import the factory and
-    the main script. If they cannot, or if no valid arguments are found for a method, there is a warning.
-    There is also one for a result that cannot be sent to a client.
+    There is a warning if no valid arguments are found for a method, or if the result of a query cannot be
+    sent to a client.
 
     Args:
         factory: Returns a new machine on each call, such as its class. It runs at its newest version.
@@ -46,7 +42,6 @@ def check_machine(
         ConfigError: The extra `testing` is not installed, or an argument is invalid.
     """
     try:
-        from mosaik.testing.machines.replay import WORKER_VARIABLE
         from mosaik.testing.machines.search import Search
     except ModuleNotFoundError as error:
         raise ConfigError(
@@ -59,5 +54,4 @@ def check_machine(
         )
     if isinstance(examples, int) and examples < 1:
         raise ConfigError(f"examples must be at least 1, not {examples}")
-    if WORKER_VARIABLE not in os.environ:
-        Search(factory, invariant).check(examples)
+    Search(factory, invariant).check(examples)

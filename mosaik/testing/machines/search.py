@@ -3,8 +3,7 @@
 Theory of operation
 -------------------
 Each step is drawn after the previous one has run, so that it can reuse a result. `MachineHarness` checks each
-step. A finished sequence is replayed under other clocks. Replays under other hash seeds need processes, so
-they start only when every sequence has passed.
+step.
 
 Hypothesis simplifies the values of a failing sequence. It often cannot delete a step, because later steps
 refer to earlier values by position. So it gets a limited number of runs, and `_shorten` does the rest.
@@ -31,12 +30,13 @@ from mosaik.errors import MosaikError, Rejected
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.schedule import FireTimer
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.encoding.annotations import class_in, union_members
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.testing.harness import MachineHarness, StateChanged
-from mosaik.testing.machines.replay import Factory, Log, hash_seed_check, require_any_clock
+from mosaik.testing.harness import MachineHarness
 from mosaik.testing.machines.values import Source, Values
+
+Factory = Callable[[], StateMachine[Any, Any, Any]]
 
 _MAX_STEPS: Final = 30
 #: The draws for one request whose arguments violate their constraints.
@@ -79,7 +79,7 @@ def _time_limit() -> Generator[None]:
     """Interrupt a step that loops. It counts CPU time, which leaves `SIGALRM` to the test runner."""
 
     def interrupt(*_: object) -> None:
-        raise TimeoutError(f"a step ran for {_STEP_SECONDS:g} s, which would stall every member")
+        raise TimeoutError(f"a step ran for {_STEP_SECONDS:g} s, which would stall the leader")
 
     with ExitStack() as stack:
         if threading.current_thread() is threading.main_thread():
@@ -92,25 +92,13 @@ def _time_limit() -> Generator[None]:
 
 
 class _Run(MachineHarness[Any, Any, Any]):
-    """One sequence: its steps, the log that they produced, and its values."""
+    """One sequence: its steps and its values."""
 
     def __init__(self, factory: Factory) -> None:
         super().__init__(factory)
         self.steps: Final[list[Any]] = []
-        self.log: Final[Log] = []
         self.values: Final = Values()
         self.results: Final[list[tuple[Any, Any]]] = []
-
-    def execute(self, command: Any) -> Any:
-        payload = self._codec.encode_checked(command)
-        try:
-            result = super().execute(command)
-        finally:
-            self.log.append((payload, self._context()))
-        history = internals_of(self.machine).event_history
-        if history is not None and history.compacted:
-            raise AssertionError("an event is lost, because it cannot be encoded or is too large")
-        return result
 
     def take(self, step: Any) -> None:
         self.steps.append(step)
@@ -125,10 +113,9 @@ class _Run(MachineHarness[Any, Any, Any]):
             self.results.append((step, result))
 
     def until_timer(self, seconds: float) -> float:
-        schedule = internals_of(self.machine).schedule
-        if schedule is None or not schedule.queue:
+        if self._runner is None or (timer := self._runner.next_timer()) is None:
             return seconds
-        return min(seconds, (schedule.queue[0].due_ms - self.time_ms) / 1000)
+        return min(seconds, (timer.due_ms - self.time_ms) / 1000)
 
 
 class Search:
@@ -147,7 +134,6 @@ class Search:
         self._refusals: dict[Any, Exception | None] = {}
         self._passed: list[_Run] = []
         self._failure: tuple[_Run, Exception] | None = None
-        self._check_hash_order: Callable[[Log], None] = lambda _: None
 
     def check(self, examples: int | Iterable[Any]) -> None:
         """Raise `AssertionError` for the shortest failing sequence."""
@@ -155,10 +141,7 @@ class Search:
             self._search(examples)
         else:
             self._fails(examples)
-        with ExitStack() as workers:
-            if self._failure is None:
-                self._search_hash_order(workers)
-            self._shorten()
+        self._shorten()
         if self._failure is not None:
             run, error = self._failure
             raise AssertionError(self._report(run, error)) from error
@@ -169,7 +152,7 @@ class Search:
         self._warn_of_unsendable_results()
 
     def _warn_of_unsendable_results(self) -> None:
-        """They are no failure, because a member's own calls get any result."""
+        """They are no failure, because a member's own queries get any result."""
         codec, problems = OutcomeCodec(self._factory()), dict[str, Exception]()
         for step, result in (each for run in self._passed for each in run.results):
             try:
@@ -178,20 +161,6 @@ class Search:
                 problems[step.__class__.__name__] = error
         for name, problem in problems.items():
             _warn(f"got a result from {name} that only a member can use: {problem}")
-
-    def _search_hash_order(self, workers: ExitStack) -> None:
-        try:
-            self._check_hash_order = workers.enter_context(hash_seed_check(self._factory))
-        except Exception as error:  # noqa: BLE001 - pickling and importing may raise anything
-            _warn(
-                "did not check hash order, because another process cannot load the machine "
-                f"({error}). Define the class or function at the top level of a module"
-            )
-            return
-        with suppress(_Failed):
-            for run in sorted(self._passed, key=lambda run: len(run.steps)):
-                with self._checking(run):
-                    self._check_hash_order(run.log)
 
     def _fails(self, steps: Iterable[Any]) -> bool:
         try:
@@ -273,16 +242,8 @@ class Search:
             self._require_invariant(run)
         for step in steps:
             with self._checking(run), _time_limit():
-                try:
-                    run.take(step)
-                except AssertionError as error:
-                    if not isinstance(error, StateChanged):
-                        require_any_clock(self._factory, run.log)  # It names the cause.
-                    raise
+                run.take(step)
                 self._require_invariant(run)
-        with self._checking(run):
-            require_any_clock(self._factory, run.log)
-            self._check_hash_order(run.log)
         if self._failure is None:
             self._passed.append(run)
 

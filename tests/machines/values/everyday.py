@@ -158,7 +158,7 @@ def attributes_of(value: Any) -> dict[str, Any]:
 def describe(value: Any, seen: dict[int, int] | None = None) -> str:
     """Return all that a command can observe: values, classes, order, time zones and shared objects."""
     seen = {} if seen is None else seen
-    name, anything = type(value).__name__, value
+    name, anything = value.__class__.__name__, value
     if isinstance(value, _MUTABLE):
         if id(anything) in seen:
             return f"#{seen[id(anything)]}"

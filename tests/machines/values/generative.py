@@ -1,8 +1,7 @@
-"""Three replicas of a random machine get random commands, and must agree on every result.
+"""A random machine gets random commands, and must agree with plain calls on real objects.
 
-One only applies. One is restored from its own snapshot after every command. The third takes snapshots
-while commands run, and each of those must restore to the state at which it began. An example is a
-function of its seed.
+It is restored from its own snapshot after every command. Objects are shared only within an attribute in one
+row. An example is a function of its seed.
 """
 
 # These values may be of any class, so `isinstance` narrows them to containers of unknown items.
@@ -11,14 +10,12 @@ function of its seed.
 
 from __future__ import annotations
 
-import hashlib
 import types
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import cache
-from itertools import islice
 from random import Random
 from typing import Any, Final
 from unittest.mock import patch
@@ -27,9 +24,7 @@ from zoneinfo import ZoneInfo
 
 from mosaik import Machine, command
 from mosaik.machines import ApplyContext
-from mosaik.machines.declarations import state
 from mosaik.machines.values import stream
-from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.position import Cursor
 from tests.machines.values import everyday
 from tests.machines.values.everyday import MUTABLE_RECORDS, Declared, describe
@@ -78,6 +73,7 @@ _ATTRIBUTES: Final[tuple[tuple[Any, Any], ...]] = (
     (Counter[str], Counter()),
     (set[str], set[str]()),
 )
+_DEQUE: Final = 5
 _FLAT: Final = 7
 
 
@@ -140,7 +136,6 @@ class _Base(Machine, name="generated"):
     @command
     def step(self, seed: int, kinds: list[int]) -> tuple[str, Any]:
         random = Random(seed)
-        deep = [kind for kind in kinds if kind < _FLAT]
         if (kind := random.choice(kinds)) >= _FLAT:
             target = getattr(self, f"a{kind}")
             if isinstance(target, OrderedDict):
@@ -153,8 +148,12 @@ class _Base(Machine, name="generated"):
             new: Any = OrderedDict if kind else dict
             setattr(self, f"a{kind}", new((key, _value(random)) for key in range(4)))
             del old
-        item = self.reach(random, deep) if random.random() < 0.3 else _value(random)
-        target = self.reach(random, deep)
+        item = (
+            self.reach(random, [kind])
+            if kind != _DEQUE and random.random() < 0.3
+            else _value(random)
+        )
+        target = self.reach(random, [kind])
         # What a command has removed, it may still modify.
         _modify(random, _modify(random, target, item), 1)
         return describe(target), target
@@ -167,11 +166,6 @@ def _machine_class(kinds: tuple[int, ...]) -> type[_Base]:
     return types.new_class("Generated", (_Base,), {}, lambda namespace: namespace.update(body))
 
 
-@cache
-def _result_codec() -> ResultCodec:
-    return ResultCodec([Declared])
-
-
 def _state(machine: Machine, kinds: list[int]) -> str:
     return describe([getattr(machine, f"a{kind}") for kind in kinds])
 
@@ -182,47 +176,27 @@ def _restored(cls: type[_Base], chunks: Iterable[bytes]) -> _Base:
     return machine
 
 
-def _digest(chunks: Iterable[bytes]) -> str:
-    return hashlib.sha256(b"".join(chunks)).hexdigest()
-
-
 def _without_functions(description: str) -> str:
     return description.replace(repr(_ATTRIBUTES[3][1].default_factory), "None")
 
 
 def check_example(seed: int) -> Counter[str]:
     """Run one example, and return counters of what happened. Raise `AssertionError` if it fails."""
-    # Small states then have guarded dicts, and snapshots that take several commands to write.
-    with patch.object(state, "_SMALL_DICT", 2), patch.object(stream, "_CHUNK_TOKENS", 4):
+    with patch.object(stream, "_CHUNK_TOKENS", 4):
         return _run(Random(seed), f"seed {seed}")
 
 
 def _run(random: Random, where: str) -> Counter[str]:
     kinds = sorted({random.randrange(_FLAT), *random.sample(range(len(_ATTRIBUTES)), 2)})
     cls, counts = _machine_class(tuple(kinds)), Counter(examples=1)
-    applying, restoring, capturing = cls(), cls(), cls()
-    rest: Iterator[bytes] = iter(())
-    taken: list[bytes] = []
-    expected = ("", "")
-    for number in range(COMMANDS + 1):
-        before = len(taken)
-        taken += islice(rest, random.randrange(6) + 1 if number < COMMANDS else None)
-        if len(taken) == before or number == COMMANDS:
-            if taken:
-                found = _state(_restored(cls, taken), kinds), _digest(taken)
-                assert found == expected, f"{where}: a snapshot differs from the state at its start"
-                counts["snapshots during commands"] += 1
-            rest, taken = iter(capturing.snapshot()), []
-            expected = _state(applying, kinds), _digest(restoring.snapshot())
-        call = cls.step(random.getrandbits(32), kinds)
-        results = [each.apply(call, _CONTEXT) for each in (applying, restoring, capturing)]
-        restoring = _restored(cls, restoring.snapshot())
-        seen = results[0][0]
-        assert [each[0] for each in results] == [seen] * 3, f"{where}: the results differ"
-        assert [describe(each[1]) for each in results] == [seen] * 3, f"{where}: a copy differs"
-        sent = describe(_result_codec().decode(_result_codec().encode(results[0][1])))
-        assert sent == _without_functions(seen), f"{where}: a client gets another result"
+    plain, machine = cls(), cls()
+    for _ in range(COMMANDS):
+        seed = random.getrandbits(32)
+        expected, _ = plain.step(seed, kinds)
+        seen, result = machine.apply(cls.step(seed, kinds), _CONTEXT)
+        machine = _restored(cls, machine.snapshot())
+        assert seen == expected, f"{where}: the command sees other values"
+        assert describe(result) == _without_functions(seen), f"{where}: the result differs"
         counts["results with shared objects"] += "#" in seen
-    final = [_state(each, kinds) for each in (applying, restoring, capturing)]
-    assert final == final[:1] * 3, f"{where}: the states differ"
+    assert _state(machine, kinds) == _state(plain, kinds), f"{where}: the states differ"
     return counts

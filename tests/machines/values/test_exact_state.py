@@ -122,6 +122,8 @@ def labelled() -> Any:
     ("of", "value"),
     [
         (dict[int, str], {1: None}),
+        (dict[int, tuple[int, ...]], {1: [1]}),
+        (dict[int, Frozen], {1: Frozen([1])}),  # type: ignore[arg-type]  # the mistake
         (dict[int, float], {1: 1, 2: 2**70, 3: float("nan")}),
         (dict[int, Any], {1: (1, 2), 2: {"a"}, 3: Counter("aab")}),
         (dict[int, Sequence[int]], {1: (1,), 2: [1]}),
@@ -174,7 +176,7 @@ def test_restore_leaves_a_constant_that_the_state_referred_to() -> None:
     assert constant == machine.it == {"a": 1}
 
 
-def test_guard_of_a_dict_is_no_part_of_its_snapshot() -> None:
+def test_emptied_dict_is_no_part_of_a_snapshot() -> None:
     machine = holding(dict[int, list[int]], {}, {key: [] for key in range(300)})
     list(machine.snapshot())
     machine.it.clear()
@@ -192,8 +194,6 @@ def test_restore_gives_a_new_private_attribute_its_default() -> None:
 REFUSED: Final = {
     r"it\[value\] cannot be saved: the class Dog is not declared": (Animal, Dog("rex")),
     r"it\[value\]\.name cannot be saved: a \w*Path is not": (Animal, Animal(Path())),  # type: ignore[arg-type]  # the mistake
-    r"it\[value\] cannot be saved: a list is mutable": (tuple[int, ...], [1]),
-    r"it\[value\]\.number cannot be saved: a list is mutable": (Frozen, Frozen([1])),  # type: ignore[arg-type]  # the mistake
     r"it\[value\]\[key\] cannot be saved: a Mutable is mutable": (Any | Mutable, {Mutable(1): 1}),
     r"it\[value\]\.default_factory cannot be saved": (Any, defaultdict[int, int](lambda: 1)),
     r"it\[value\] cannot be saved: a Zone is not": (datetime, datetime(1, 1, 1, tzinfo=Zone())),
@@ -274,11 +274,11 @@ class Shop(Machine, name="shop"):
 
 
 @pytest.mark.parametrize("size", [0, 300])
-def test_dict_in_two_attributes_stays_one_object(size: int) -> None:
+def test_dict_in_two_attributes_fails_the_command_and_names_both(size: int) -> None:
     shop = MachineHarness(Shop)
-    shop.execute(Shop.share(size))
-    shop.restart()
-    assert shop.execute(Shop.add()) == size + 1
+    with pytest.raises(CodecError, match=r"both Shop\.previous and Shop\.current"):
+        shop.execute(Shop.share(size))
+    assert shop.execute(Shop.add()) == 0
 
 
 def test_query_adds_no_key_to_a_defaultdict() -> None:
@@ -333,8 +333,8 @@ def test_renamed_classes_with_a_new_field_restore_in_both_directions() -> None:
     assert upgraded.it == NEW(1, Colour.RED, [])
     assert restored(upgraded, old).it == OLD(1, Color.RED)
     upgraded.it.notes.append("used")
-    with pytest.raises(CodecError, match=r"Holder\.it cannot be restored.*__tag__"):
-        restored(upgraded, old)
+    with pytest.raises(CodecError, match=r"Holder\.it cannot be read.*__tag__"):
+        _ = restored(upgraded, old).it
 
 
 def test_default_keeps_its_fingerprint_when_its_class_is_renamed_or_extended() -> None:
@@ -343,7 +343,9 @@ def test_default_keeps_its_fingerprint_when_its_class_is_renamed_or_extended() -
     assert old != internals_of(machine_with(NEW, NEW(1, Colour.BLUE))()).state_defaults()
 
 
-def test_restore_refuses_a_field_that_the_class_has_lost() -> None:
+def test_read_refuses_a_field_that_the_class_has_lost() -> None:
     smaller = make_dataclass("Animal", [])
     with pytest.raises(CodecError, match="Animal has no field 'name'"):
-        restored(holding(Animal | None, None, Animal("a")), machine_with(smaller | None, None))
+        _ = restored(
+            holding(Animal | None, None, Animal("a")), machine_with(smaller | None, None)
+        ).it

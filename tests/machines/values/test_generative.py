@@ -8,9 +8,8 @@ from typing import Final
 import pytest
 
 from mosaik.machines.values import copying, shapes, stream
-from mosaik.machines.values.capture import Capture
 from tests.machines.values.generative import check_example
-from tests.planting import Change, edits, skips
+from tests.planting import Change, edits
 
 EXAMPLES: Final = 100
 
@@ -21,18 +20,14 @@ BUGS: Final[dict[str, Change]] = {
         "return value",
         "return (shape.cls.__name__ == 'Stock' and value.__post_init__(1)) or value",
     ),
-    "a snapshot passes live values through their initializer": edits(
-        Capture._save,
-        "return split[1]",
-        "return (shape.cls.__name__ == 'Ticket' and value.__post_init__()) or split[1]",
-    ),
     "a result is copied through its initializer": edits(
         copying._start, "if shape is None:", "if shape is None or cls.__name__ == 'Ticket':"
     ),
     "the keys of an OrderedDict are in insertion order": edits(
-        shapes._Dict.split, "self.cls.keys(value)", "dict.keys(value)"
+        shapes._Dict.split,
+        "[*value,",
+        "[*(dict.keys(value) if type(value) is OrderedDict else value),",
     ),
-    "a snapshot reads objects that commands have modified": skips(Capture.preserve),
     "a list in two places is restored as two": edits(
         stream.Writer._start, "if number < self._count:", "if number < self._count and value != []:"
     ),
@@ -40,9 +35,8 @@ BUGS: Final[dict[str, Change]] = {
 
 
 @pytest.mark.slow
-def test_replicas_agree_whether_they_apply_restore_or_take_snapshots() -> None:
+def test_commands_on_rows_agree_with_plain_calls_on_real_objects() -> None:
     counts = sum(map(check_example, range(EXAMPLES)), Counter[str]())
-    assert counts["snapshots during commands"] > EXAMPLES
     assert counts["results with shared objects"] > EXAMPLES // 2
 
 

@@ -1,8 +1,7 @@
-"""A correct job queue, and variants of it with one bug each."""
+"""A correct job queue, and variants of it with one bug or one harmless liberty each."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -103,10 +102,12 @@ class ChangeInQuery(Jobs):
         return self.waiting.pop(id), 0
 
 
-class LossyRestore(Jobs):
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        super().restore(chunks)
-        self.running.clear()
+class SharedList(Jobs):
+    notes: dict[str, list[str]] = {}
+
+    def validate(self, job: Job) -> None:
+        super().validate(job)
+        self.notes.update(dict.fromkeys(job.tags, [job.name]))  # noqa: RUF024 - the bug
 
 
 class HashOrder(Jobs):

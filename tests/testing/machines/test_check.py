@@ -40,11 +40,8 @@ def code_in(report: str) -> str:
     [
         (specimens.NaiveDatetime, "offset-naive and offset-aware", "Jobs.claim()"),
         (specimens.NotANumber, "InvalidOperation", "NaN"),
-        (specimens.ChangeBeforeRejection, "but changed waiting", "Jobs.finish(id='job-"),
-        (specimens.ChangeInQuery, "is a query, but changed waiting", "Jobs.job(id='job-"),
-        (specimens.LossyRestore, "two replicas differ in", ""),
-        (specimens.HashOrder, "depends on hash order", "Jobs.add("),
-        (specimens.WallClock, "depends on the clock", "Jobs.add("),
+        (specimens.ChangeInQuery, "a query modified ChangeInQuery.waiting", "Jobs.job(id='job-"),
+        (specimens.SharedList, "one object is in both", "Jobs.add("),
         (specimens.Duplicate, "the invariant does not hold", ""),
         (specimens.BrokenTimer, "RuntimeError: fired", "7200.0"),
     ],
@@ -54,9 +51,7 @@ def test_check_finds_bug_and_reports_code_that_reproduces_it(
     factory: type[Jobs], problem: str, last_step: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(search, "_SHRINK_RUNS", 0)  # Simpler values cost most of the time.
-    # Hash order is checked after all sequences, and the default ones begin with these.
-    options = {"examples": 10} if factory is specimens.HashOrder else {}
-    report = report_of(factory, invariant=each_job_is_in_one_place, **options)
+    report = report_of(factory, invariant=each_job_is_in_one_place)
     assert problem in report
     steps = [line for line in code_in(report).splitlines() if line.startswith("    ")]
     assert last_step in steps[-1]
@@ -129,7 +124,10 @@ class Everyday(Machine, name="everyday"):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("factory", [Jobs, Everyday])
+@pytest.mark.parametrize(
+    "factory",
+    [Jobs, Everyday, specimens.ChangeBeforeRejection, specimens.HashOrder, specimens.WallClock],
+)
 def test_check_passes_a_correct_machine_without_a_warning(factory: type[Machine]) -> None:
     check_machine(factory, examples=15)
 
@@ -163,8 +161,7 @@ def test_check_warns_about_what_it_could_not_check() -> None:
 
     with pytest.warns(UserWarning, match="check_machine") as caught:
         check_machine(Local, examples=5)
-    order, arguments = (str(each.message) for each in caught)
-    assert "did not check hash order" in order
+    (arguments,) = (str(each.message) for each in caught)
     assert "no valid Local.enter (not the word)" in arguments
 
 
@@ -196,10 +193,6 @@ class Careless(Machine, name="careless"):
     names: dict[str, int] = {}
 
     @command
-    def today(self) -> int:
-        return datetime.fromtimestamp(self.context.time_ms / 1000).day  # noqa: DTZ006 - the bug
-
-    @command
     def announce(self) -> None:
         self.emit("key", object())
 
@@ -208,19 +201,13 @@ class Careless(Machine, name="careless"):
         return range(len(self.names))
 
 
-def test_check_finds_local_time_and_restores_the_zone() -> None:
-    before = datetime.now().astimezone().tzinfo
-    assert "time zone" in report_of(Careless, examples=[Careless.today()])
-    assert datetime.now().astimezone().tzinfo == before
-
-
 def test_check_finds_an_event_that_cannot_be_encoded() -> None:
-    assert "event is lost" in report_of(Careless, examples=[Careless.announce()])
+    assert "cannot be encoded" in report_of(Careless, examples=[Careless.announce()])
 
 
 def test_check_warns_about_a_result_that_no_client_can_get() -> None:
     with pytest.warns(UserWarning, match="check_machine") as caught:
-        check_machine(lambda: Careless(), examples=[Careless.view()])
+        check_machine(Careless, examples=[Careless.view()])
     assert "Careless.view that only a member can use" in str(caught[-1].message)
 
 

@@ -167,6 +167,7 @@ class MachineHost:
             port.isolation,
         )
         self.gate: Final = VersionGate(machine, self.applier)
+        internals_of(machine).set_query_context(lambda: self.applier.context_at(self._log_time()))
         self.leader: MachineLeader | None = None
         """What the leader does for a `Machine`. None for any other state machine."""
         if (runner := internals_of(machine).runner) is not None:
