@@ -10,7 +10,6 @@ from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.executors.base import Executor
 from mosaik.groups.runtime.machine.executors.columns import Commands
 from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.calls import text_of
 from mosaik.machines.declarations.schedule import FireTimer
 from mosaik.machines.evaluation.budget import Budget
@@ -21,7 +20,11 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import EFFECTS_OVERHEAD, SESSION_OVERHEAD, with_effects
 
-#: A slice ends with the command that takes its effects to this size.
+#: A slice lasts this many seconds, or this fraction of a short election timeout. It is longer than other
+#: work holds the loop, because each append costs the members as much as a hundred commands.
+_SLICE_SECONDS: Final = 0.02
+_SLICE_FRACTION: Final = 0.02
+#: A slice also ends with the command that takes its effects to this size.
 _SLICE_BYTES: Final = 1 << 20
 #: The bytes that an entry has for a command and its effects.
 _ROOM: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD - EFFECTS_OVERHEAD
@@ -92,7 +95,8 @@ class Tip(Executor):
         count = len(payloads)
         times_ms = [position.time_ms] * count
         chunk = Commands(position.index, position.term, payloads, [0] * count, times_ms)
-        done = len(self.apply(chunk, self._version, time.perf_counter() + SLICE))
+        until = time.perf_counter() + min(_SLICE_SECONDS, _SLICE_FRACTION * election_timeout)
+        done = len(self.apply(chunk, self._version, until))
         self.index += done
         effects, self._effects = self._effects, {}
         numbered = enumerate(payloads[:done], position.index)
