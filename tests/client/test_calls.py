@@ -13,12 +13,12 @@ from mosaik.client import dispatcher
 from mosaik.client.calls import Batch, ClientSession
 from mosaik.config import ClientsSection
 from mosaik.errors import (
+    CommandFailed,
     ConfigError,
     GroupError,
     Offline,
     OutcomeUnknown,
     PermissionDenied,
-    ResultUnavailable,
 )
 from mosaik.groups.clients.wire import Kind
 from mosaik.groups.results import Pending
@@ -91,10 +91,9 @@ async def test_commands_of_a_batch_have_their_own_outcomes(limits: ClientsSectio
         calls = [client.execute(Echo.write(text)) for text in texts]
         calls[7].cancel()
         outcomes: list[Any] = await asyncio.gather(*calls, return_exceptions=True)
-        assert machine.seen == texts[:5] + texts[6:]
+        assert machine.seen == texts[:5] + texts[6:140] + texts[141:]
         errors = {n: type(it) for n, it in enumerate(outcomes) if isinstance(it, BaseException)}
-        assert errors == {5: Rejected, 7: asyncio.CancelledError, 140: ResultUnavailable}
-        assert outcomes[140].index == outcomes[0] + 140
+        assert errors == {5: Rejected, 7: asyncio.CancelledError, 140: CommandFailed}
         for number in set(range(300)) - errors.keys():
             assert outcomes[number] == outcomes[0] + number
             assert outcomes[number].result == texts[number]

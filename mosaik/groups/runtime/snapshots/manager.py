@@ -50,7 +50,6 @@ from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.runtime.snapshots.resume import ResumePoint
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
 from mosaik.groups.runtime.state import FENCED
-from mosaik.machines.values.shapes import UnsupportedValue
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
@@ -474,8 +473,7 @@ class SnapshotManager:
             self._serving, self._requests = self._requests, []
             outcome = await self._write_and_record(inventory)
         except Exception as error:  # noqa: BLE001 - a failed snapshot must not end the group
-            cause = error.__cause__ if isinstance(error.__cause__, UnsupportedValue) else None
-            self.last_error = type(error).__name__ + (f" ({cause})" if cause else "")
+            self.last_error = type(error).__name__
             self._port.activity.counters.snapshot_failures += 1
             self._pause_after("the snapshot failed, so the log was not pruned", error)
             self._serving, self._requests = [*self._serving, *self._requests], []

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik import Client, Machine, command, query
 from mosaik.coordination import watch
-from mosaik.errors import Compacted, SnapshotUnavailable
+from mosaik.errors import CommandFailed
 from mosaik.network import Network
 from tests.groups.fakes import KEY
 from tests.groups.runtime.snapshots.harness import join
@@ -31,32 +31,26 @@ class Shares(Machine, name="shares"):
 
 
 @pytest.mark.slow
-async def test_refused_state_keeps_the_log_and_is_reported_until_it_is_gone(tmp_path: Path) -> None:
+async def test_value_that_cannot_be_saved_fails_its_command_and_no_snapshot(tmp_path: Path) -> None:
     async with Network("test", data_dir=tmp_path) as network, join(network, Shares()) as group:
-        await group.execute(Shares.give("secret name", True))
-        with pytest.raises(SnapshotUnavailable, match=r"Shares\.parts\[value\].*Fraction"):
-            await group.snapshot()
-        report = await group.inspect()
-        (problem,) = [each for each in report.problems if each.code == "snapshot_failed"]
-        assert "Shares.parts[value]" in problem.message
-        assert "secret" not in problem.message
-        assert group._running.activity.counters.snapshot_failures >= 1
+        await group.execute(Shares.give("secret name", False))
+        with pytest.raises(CommandFailed, match=r"Shares\.parts\[value\].*Fraction"):
+            await group.execute(Shares.give("secret name", True))
+        await group.snapshot()
+        assert "secret" not in repr(await group.inspect())
     async with Network("test", data_dir=tmp_path) as network, join(network, Shares()) as group:
         await group.when().online()
-        assert await group.query(Shares.part("secret name")) == Fraction(1, 3)
-        await group.execute(Shares.give("secret name", False))
-        await group.snapshot()
-        assert "snapshot_failed" not in {each.code for each in (await group.inspect()).problems}
+        assert await group.query(Shares.part("secret name")) == 3**100
 
 
 class Feed(Machine, name="feed"):
     recent: deque[Stock] = deque(maxlen=2)
 
     @command
-    def add(self, name: str) -> deque[Any]:
+    def add(self, name: str, bits: int = 1) -> deque[Any]:
         self.recent.append(Stock(name))
         self.recent[-1].used = 3
-        self.emit("total", 2**64)
+        self.emit("total", 2**bits)
         self.emit("recent", deque(each.content for each in self.recent))
         return self.recent
 
@@ -71,9 +65,9 @@ async def test_client_receives_what_the_state_holds_as_results_and_events(tmp_pa
         join(network, Feed()),
         Client("test", bootstrap=network.addresses, key=KEY, machine=Feed()) as client,
     ):
+        with pytest.raises(CommandFailed, match="'total' cannot be encoded"):
+            await client.execute(Feed.add("lost", 64))
         recent = (await client.execute(Feed.add("a"))).result
         assert (recent.maxlen, recent[0].used) == (2, 3)
         assert await client.query(Feed.newest()) == {"stock": recent[0], "names": ["a"]}
         assert (await anext(watch(client, type=list[str], since=1))).value == ["a"]
-        with pytest.raises(Compacted):
-            await anext(watch(client, type=int, since=0))
