@@ -323,7 +323,7 @@ class RunningGroup:
             if not self._served:
                 await require_stored_record(self.host.applier.code, opened)
                 if old_log.is_old(opened.recovered.hard_state):
-                    await self._adopt_old_log(opened)
+                    await old_log.adopt(self.host, opened, self._open_archive(opened))
                 if opened.store.keys and (archive := self._open_archive(opened)):
                     await archive.apply_keys(opened.recovered.snapshot)
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
@@ -373,11 +373,6 @@ class RunningGroup:
                 await self.snapshots.wait_idle()
             finally:
                 await opened.close()
-
-    async def _adopt_old_log(self, opened: OpenedLog) -> None:
-        if await old_log.adopt(self.host, opened, self._open_archive(opened)):
-            # Not before the group has a leader, so that the node can return to 0.9 until then.
-            self.snapshots.want(opened.recovered.last_id.index + 1)
 
     async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
         self.guard.earlier_cluster = await search_database(self.config, opened)

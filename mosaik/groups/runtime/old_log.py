@@ -45,8 +45,8 @@ def is_old(hard_state: HardState) -> bool:
     return hard_state.log_format < LOG_FORMAT and hard_state.bootstrapped > 0
 
 
-async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive | None) -> bool:
-    """Prune the obsolete entries, or raise `StorageMismatch`. Return True if the snapshot is outdated."""
+async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive | None) -> None:
+    """Prune the obsolete entries, or raise `StorageMismatch`."""
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
     has_effects = internals_of(host.machine).runner is not None
     covered, last = index_of(snapshot), recovered.last_id.index
@@ -59,13 +59,12 @@ async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive |
             f"already runs this release, run `mosaik log reset` on this node instead. {_GUIDE}"
         )
     if snapshot is None:
-        return False
+        return
     first, end = recovered.last_pruned.index + 1, min(covered, last)
     if has_effects or await _find_obsolete(opened, first, end, has_effects=False):
         await _require_restorable(host, archive, snapshot)
         if first <= end:
             await opened.prune(end)
-    return has_effects
 
 
 async def _find_obsolete(opened: OpenedLog, first: int, last: int, *, has_effects: bool) -> int:

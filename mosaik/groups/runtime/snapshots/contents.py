@@ -140,6 +140,8 @@ class Restored(NamedTuple):
 
     sessions: list[SessionState]
     size: int
+    #: Whether mosaik 0.9 took it of a `Machine`.
+    is_converted: bool = False
 
 
 class _Feed:
@@ -194,8 +196,10 @@ async def restore(
     """Restore a machine from a verified snapshot. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
     runner = internals_of(machine).runner
+    is_converted = False
 
     def consume(chunks: Iterable[bytes]) -> None:
+        nonlocal is_converted
         if runner is None:
             machine.restore(chunks)
             return
@@ -204,8 +208,10 @@ async def restore(
             machine.restore(chain([first], rest))
         else:
             old_snapshot.convert(runner, chain([first], rest), snapshot.metadata.machine.version)
+            is_converted = True
 
-    return await _read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
+    restored = await _read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
+    return restored._replace(is_converted=is_converted)
 
 
 async def _read(

@@ -682,6 +682,9 @@ class SnapshotManager:
         self._applier.resume(snapshot.last_included, snapshot.metadata, restored.sessions)
         self._last_index, self._last_bytes = index_of(snapshot), self._applier.applied_bytes
         self._last_size = restored.size
+        if restored.is_converted:
+            # Later code may be unable to convert it. Until the group commits, it can return to 0.9.
+            self.want(index_of(snapshot) + 1)
         self._port.activity.counters.snapshots_restored += 1
         self.record("snapshot_restored", "restored the", snapshot, started_at)
         self.is_restoring = False
