@@ -189,7 +189,7 @@ def test_harness_reports_late_rejections_and_nondeterminism_of_a_state_machine(
     key: str, error: type[Exception]
 ) -> None:
     with pytest.raises(error, match="last"):
-        MachineHarness(Replayed).execute(Map.Put(key, 1))
+        MachineHarness(Replayed).execute(Map.Insert(key, 1))
 
 
 def test_undeclared_mutable_record_is_refused() -> None:

@@ -47,9 +47,8 @@ class Attribute:
         self.where: Final = where
         self.of: Final = of
         self._stored_as: Final[Any] = Table if class_in(of) is Table else stable_set_type(of)
-        self._split: Final = tuple(
-            filter(None, map(_class_with_rows, union_members(bare_type(of))))
-        )
+        classes = map(_class_with_rows, union_members(bare_type(of)))
+        self._split: Final = tuple(each for each in classes if each is not None)
         if isinstance(default, Field):
             raise ConfigError(f"{where}: write the default itself, such as = []; it is copied")
         if problem := _mismatch(of, default):
@@ -78,7 +77,7 @@ def _class_with_rows(of: Any) -> Any:
     if not (isinstance(cls, type) and arguments and has_places(arguments[0])):
         return None
     if issubclass(cls, Mapping):
-        return None if hasattr(cls, "__total__") else dict
+        return None if hasattr(class_in(of), "__total__") else dict
     return set if issubclass(set, cls) and issubclass(cls, Set) else None
 
 

@@ -54,6 +54,7 @@ from mosaik.machines.values.cells import HEADERS, is_own_cell
 from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.machines.views.access import Access
+from mosaik.machines.views.view import add_remedy
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
 SNAPSHOT_MARK: Final = b"\0rows1"
@@ -231,7 +232,8 @@ class Runner:
             if isinstance(rejection, TimeLimitExceeded):
                 raise
             return Effects(Status.REJECTED, self._encode_result(detach(rejection)))
-        except Exception:
+        except Exception as error:
+            add_remedy(error)
             check()  # The command may have replaced the budget's error with its own.
             raise
         if timer is not None:
@@ -259,6 +261,9 @@ class Runner:
             result = copy_value(run(self._machine, query))
         except Rejected as rejection:
             refusal = detach(rejection)
+        except TypeError as error:
+            add_remedy(error)
+            raise
         else:
             check()
             if self.on_modified is not None and (names := transaction.modified()):

@@ -54,7 +54,7 @@ from mosaik.machines.views.sets import SetView
 from mosaik.machines.views.view import View, elements_of
 from mosaik.primitives.encoding.annotations import annotations_within, class_in
 
-_VIEWS: Final[dict[type, type[View]]] = {
+_VIEWS: Final[dict[Any, type[View]]] = {
     dict: DictView,
     OrderedDict: OrderedDictView,
     defaultdict: DefaultDictView,
@@ -137,8 +137,9 @@ class Transaction:
         self._opened: list[Elements] = []
 
     def get(self, name: str) -> Any:
-        self.access.check()
-        if name not in self._values:
+        if name in self._values:
+            self.access.check()
+        else:
             self._values[name] = self._load(name, self._workspace.attributes[name])
         return self._values[name]
 
@@ -279,5 +280,5 @@ def _emptied(container: Any) -> Any:
     if cls is deque:
         return deque[Any]((), container.maxlen)
     if cls is defaultdict:
-        return cls(container.default_factory)
+        return defaultdict[Any, Any](container.default_factory)
     return set[Any]() if cls is StableSet else cls()

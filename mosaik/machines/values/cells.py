@@ -29,6 +29,9 @@ HEADERS: Final = "@headers"
 #: The limit for decoded values. Each counts with twice its cell and `_PART_BYTES` for each part.
 _CACHE_BYTES: Final = 96 << 20
 _PART_BYTES: Final = 64
+_ID_BYTES: Final = 8
+#: MessagePack's None, with which a cell ends unless it is flat.
+_NONE: Final = 0xC0
 
 #: A cell, the headers that it names, and the `id` of each object with identity in it.
 Encoded = tuple[Cell, Collection[bytes], Collection[int]]
@@ -37,7 +40,7 @@ Encoded = tuple[Cell, Collection[bytes], Collection[int]]
 @lru_cache(maxsize=1024)
 def header_id(header: bytes) -> bytes:
     """Return the name by which cells refer to a header."""
-    return blake2b(header, digest_size=8).digest()
+    return blake2b(header, digest_size=_ID_BYTES).digest()
 
 
 def intern_headers(rows: Rows, headers: Iterable[bytes]) -> list[Change]:
@@ -67,11 +70,17 @@ def is_same_cell(one: Cell, other: Cell) -> bool:
     return pack([one]) == pack([other]) if type(one) is float else one == other
 
 
+def has_same_header(cell: Any, other: Cell) -> bool:
+    """Return True if an encoded value is certainly flat, and has the header of another cell."""
+    return type(other) is bytes and cell[-1] != _NONE and other.endswith(cell[-_ID_BYTES:])
+
+
 class CellCodec:
     """The encoder and decoder of one machine's cells. Several threads may use it.
 
     Attributes:
         immutable: Decoded values that nothing can modify, by their cells.
+        mutable_builders: What builds a flat mutable value from its parts, by the id of its header.
         has_converted: Whether a cell was read that other code wrote in another shape. From then on, a
             value that nobody modified may have other bytes than its cell.
     """
@@ -79,6 +88,9 @@ class CellCodec:
     def __init__(self, classes: Classes) -> None:
         self._classes = classes
         self.immutable: Final[dict[Cell, Any]] = {}
+        self.mutable_builders: Final[dict[bytes, Callable[[list[Any]], Any]]] = {}
+        #: Comparing a column with its copy is faster than looking up each cell.
+        self._columns: dict[tuple[Cell, bool], tuple[list[Cell], list[Any]]] = {}
         self._cached_bytes = 0
         self.has_converted = False
         self._layouts: dict[bytes, Layout] = {}
@@ -130,13 +142,30 @@ class CellCodec:
             build, is_immutable = self._builders.get(name) or self._builder(header_of, name)
             value = build(tokens)
         if keep and is_immutable:
-            size = 2 * len(cell) + _PART_BYTES * (len(tokens) + 4)
-            if self._cached_bytes + size > _CACHE_BYTES:
-                self.immutable.clear()
-                self._cached_bytes = 0
-            self._cached_bytes += size
+            self._reserve(2 * len(cell) + _PART_BYTES * (len(tokens) + 4))
             self.immutable[cell] = value
         return value
+
+    def cached(self, cells: list[Cell], exact: Iterable[Cell]) -> list[Any] | None:
+        """Return the values of a leaf's column if `immutable` has all of `exact`, their value cells."""
+        name = cells[0], exact is cells
+        old = self._columns.get(name)
+        if old is not None and old[0] == cells:
+            return old[1]
+        try:
+            values = [*map(self.immutable.__getitem__, exact)]
+        except (KeyError, TypeError):  # One is not cached, or is its own cell.
+            return None
+        self._columns[name] = cells.copy(), values
+        self._reserve(_PART_BYTES * (len(cells) - (len(old[0]) if old else -4)))
+        return values
+
+    def _reserve(self, size: int) -> None:
+        self._cached_bytes += size
+        if self._cached_bytes > _CACHE_BYTES:
+            self.immutable.clear()
+            self._columns.clear()
+            self._cached_bytes = size
 
     def _layout(self, header_of: Callable[[bytes], bytes], name: bytes) -> Layout:
         if (layout := self._layouts.get(name)) is None:
@@ -158,6 +187,8 @@ class CellCodec:
         is_direct = not (layout.added or layout.removed)
         builder = layout.shape.builder(layout.names) if is_direct else read, _is_immutable(layout)
         remember(self._builders, name, builder)
+        if is_direct and layout.shape.is_mutable:
+            remember(self.mutable_builders, name, builder[0])
         return builder
 
 

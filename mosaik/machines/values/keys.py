@@ -17,7 +17,7 @@ from mosaik.primitives.ids import Digest, PeerId
 
 #: Ends a text, a whole number or a tuple. It sorts before every kind.
 END: Final = b"\x00"
-_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, _TUPLE, _UUID, _DATE, MEMBER = (
+_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, TUPLE, _UUID, _DATE, MEMBER = (
     bytes([kind]) for kind in range(0xF0, 0xFA)
 )
 #: Sorts after every kind, and after every byte of UTF-8.
@@ -38,7 +38,7 @@ def place_of(key: Any) -> bytes:
     if isinstance(key, int):
         return _whole(int(key)) + END
     if isinstance(key, tuple):
-        return _TUPLE + b"".join(map(place_of, parts)) + END
+        return TUPLE + b"".join(map(place_of, parts)) + END
     if isinstance(key, bytes):
         return _BYTES + key.replace(END, _ESCAPED) + END
     if isinstance(key, float) and not isnan(key):

@@ -19,7 +19,7 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache, partial
-from inspect import signature
+from inspect import getattr_static, signature
 from typing import Any, Final, Generic
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -263,13 +263,21 @@ class _Object(Shape):
         return value
 
     def builder(self, names: Names) -> Callable[[list[Any]], Any]:
-        if type(self) is not _Object or self._slots or self._caches_hash or not self._has_dict:
+        cls = self.cls
+        has_setter = any(
+            hasattr(getattr_static(cls, name, None), "__set__")
+            for name in {*names} - {*self._slots}
+        )
+        if type(self) is not _Object or self._caches_hash or has_setter:
             return partial(self.build, None, names)
-        cls, new = self.cls, object.__new__
+        # Assignments create no instance dict, so the record is faster to build and to read.
+        new, numbered = object.__new__, tuple(enumerate(names))
+        assign = setattr if cls.__setattr__ is object.__setattr__ else object.__setattr__
 
         def build(parts: list[Any]) -> Any:
             value = new(cls)
-            value.__dict__.update(zip(names, parts))  # noqa: B905 - a keyword adds a third to the time
+            for at, name in numbered:
+                assign(value, name, parts[at])
             return value
 
         return build

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from sortedcontainers import SortedDict
 
-from mosaik.machines.values.keys import AFTER, END, place_of, require_same_key
+from mosaik.machines.values.keys import AFTER, END, TUPLE, place_of, require_same_key
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -67,13 +67,16 @@ class Table(MutableMapping[K, V]):
     def _bound(self, name: str, key: object) -> bytes:
         place = place_of(key)
         if self:
-            kinds = {isinstance(next(each(self)), tuple) for each in (iter, reversed)}
-            if isinstance(key, tuple) not in kinds:
+            kinds = {self._end(side).startswith(TUPLE) for side in (0, -1)}
+            if place.startswith(TUPLE) not in kinds:
                 raise TypeError(
                     f"{name} must be a tuple exactly if the keys are tuples, but is {key!r:.100}. "
                     "A tuple of one item is written as (item,)"
                 )
         return place
+
+    def _end(self, side: int) -> bytes:
+        return self._pairs.peekitem(side)[0]
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[K, V]]:
         while place := next(self._pairs.irange(low, high, (True, False), reverse), None):

@@ -6,7 +6,13 @@ from typing import Any, Final
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.rows.collection import Cell
 from mosaik.machines.rows.store import Rows
-from mosaik.machines.values.cells import CellCodec, find_header, header_id, is_same_cell
+from mosaik.machines.values.cells import (
+    CellCodec,
+    find_header,
+    has_same_header,
+    header_id,
+    is_same_cell,
+)
 
 #: The cell of a new value until the command ends. No encoded value is empty.
 UNSAVED: Final = b""
@@ -70,6 +76,8 @@ class Access:
             unchanged = codec.encode(self.decode(old, path, False), path, self.check)[0]
             if is_same_cell(cell, unchanged):
                 return old
+        if headers and has_same_header(cell, old):
+            return cell
         for header in headers:
             self.headers[header] = None
         return cell

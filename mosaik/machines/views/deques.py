@@ -32,6 +32,7 @@ class DequeView(View, MutableSequence[Any]):
         return self._elements.iterate(VALUES, True, _MUTATED)
 
     def _place(self, index: Any) -> int:
+        self._elements.access.check()
         at = operator.index(index)
         if not -len(self) <= at < len(self):
             raise IndexError("deque index out of range")
@@ -106,7 +107,7 @@ class DequeView(View, MutableSequence[Any]):
         for _ in range(count):
             elements.move(elements.rows.end(side), elements.beyond(~side))
 
-    def __imul__(self, times: int) -> Any:
+    def __imul__(self, times: int) -> Any:  # type: ignore[misc]  # `__mul__` is untyped
         repeated = self.copy() * times
         self.clear()
         self.extend(repeated)

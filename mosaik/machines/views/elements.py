@@ -23,6 +23,7 @@ from mosaik.machines.rows.collection import Cell, Collection, Columns, Row, spli
 from mosaik.machines.rows.store import DELETE, PUT, Change
 from mosaik.machines.values.cells import is_own_cell, is_same_cell
 from mosaik.machines.values.keys import END
+from mosaik.machines.values.stream import unpack
 from mosaik.machines.views.access import UNSAVED, Access, changed_by_query
 
 #: What an iteration yields.
@@ -95,7 +96,9 @@ class Elements:
         return value
 
     def get(self, place: Any) -> Any:
-        return self.value(place, self.row(place)[1])
+        row = self.rows.get(place)
+        assert row is not None
+        return self.value(place, row[1])
 
     def put(self, place: Any, key: Cell, value: Any) -> None:
         if is_own_cell(value):
@@ -174,17 +177,27 @@ class Elements:
 
     def _keys(self, cells: list[Any]) -> Iterable[Any]:
         exact = map(itemgetter(1), map(split_key, cells)) if self.rows.is_indexed else cells
-        try:
-            return [*map(self.access.codec.immutable.__getitem__, exact)]
-        except (KeyError, TypeError):  # A key is not cached, or is its own cell.
-            return map(self.key, cells)
+        return self.access.codec.cached(cells, exact) or map(self.key, cells)
 
     def _decoded(self, places: list[Any], cells: list[Cell]) -> Iterable[Any]:
-        try:
-            values: Iterable[Any] = itemgetter(*cells)(self.access.codec.immutable)
-        except KeyError:
-            return map(self.value, places, cells)
-        return values if len(cells) > 1 else (values,)
+        return self.access.codec.cached(cells, cells) or self._decode_each(places, cells)
+
+    def _decode_each(self, places: list[Any], cells: list[Any]) -> Iterator[Any]:
+        """Do `value` for each row, with a shortcut for as long as they are flat mutable records."""
+        objects, builders = self._objects, self.access.codec.mutable_builders
+        rows = zip(places, cells, strict=False)
+        for place, cell in rows:
+            if type(cell) is not bytes or place in objects:
+                yield self.value(place, cell)
+            elif (build := builders.get((parts := unpack(cell)).pop())) is None:
+                yield self.value(place, cell)
+                break
+            else:
+                objects[place] = value = build(parts)
+                yield value
+        for place, cell in rows:
+            self.access.check()
+            yield self.value(place, cell)
 
     def _follow(
         self, what: int, reverse: bool, on_resize: str, resizes: int, bounds: list[Any]
@@ -233,7 +246,11 @@ class Elements:
                 cell = self.access.save(objects[place], cell, path, (describe, place))
             else:
                 self.access.check()
-            if old is None or not (is_same_cell(old[1], cell) and is_same_cell(old[0], key)):
+            if old is row:
+                is_same = cell is row[1]
+            else:
+                is_same = old is not None and all(map(is_same_cell, old, (key, cell)))
+            if not is_same:
                 changes.append((PUT, name, place, key, cell))
         return changes
 
@@ -256,5 +273,7 @@ class Elements:
         """Undo all writes, and refuse any further use."""
         self._undo()
         self.rows = self.access = _ENDED
-        while self._objects:  # Other threads can run between these steps.
+        if not self.is_writable:
+            self._objects.clear()
+        while self._objects:  # A migration lets the event loop run between these steps.
             self._objects.popitem()

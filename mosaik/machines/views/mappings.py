@@ -3,9 +3,13 @@
 The places of a dict are serial numbers, which keep the order of insertion. Those of a table are its keys.
 """
 
+# The stubs of `operator` leave some of its functions untyped.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false
+
 import operator
 from collections import Counter
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from itertools import islice
 from typing import Any, ClassVar, Final
 
 from mosaik.errors import ConfigError
@@ -48,12 +52,10 @@ class _Items(_Column, ItemsView[Any, Any]):
     _what = ITEMS
 
     def __contains__(self, item: Any) -> bool:
-        match item:
-            case tuple((_, _)):  # The inherited method would fill a `defaultdict`.
-                value = self._mapping.get(item[0], _MISSING)
-                return bool(value is item[1] or value == item[1])
-            case _:
-                return False
+        if not issubclass(item.__class__, tuple) or len(item) != 2:
+            return False
+        value = self._mapping.get(item[0], _MISSING)  # A subscript would fill a `defaultdict`.
+        return bool(value is item[1] or value == item[1])
 
 
 class _MappingView(View, MutableMapping[Any, Any]):
@@ -141,6 +143,9 @@ class TableView(_MappingView, Table[Any, Any]):
 
     __slots__ = ("_elements",)
 
+    def _end(self, side: int) -> bytes:
+        return bytes(self._elements.rows.end(side))
+
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
         return self._elements.iterate(ITEMS, reverse, "", low, high)
 
@@ -186,7 +191,7 @@ class DictView(_MappingView):
     __or__ = on_copy(operator.or_)
     __ror__ = reflected(operator.or_)
 
-    def __ior__(self, other: Any) -> Any:
+    def __ior__(self, other: Any) -> Any:  # type: ignore[misc]  # `__or__` is untyped
         self.update(other)
         return self
 
@@ -196,6 +201,10 @@ class OrderedDictView(DictView):
 
     __slots__ = ()
     _on_resize = "OrderedDict mutated during iteration"
+
+    def _iterate(self, what: int, reverse: bool) -> Iterator[Any]:
+        # Unlike a dict, it may change after its last item.
+        return islice(super()._iterate(what, reverse), len(self))
 
     def popitem(self, last: bool = True) -> tuple[Any, Any]:
         return self._pop_end(-1 if last else 0)

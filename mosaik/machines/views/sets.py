@@ -1,5 +1,8 @@
 """The view of a `set`. Its items are the keys of its rows, so it iterates and pops in sorted order."""
 
+# The stubs of `operator` leave some of its functions untyped.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false
+
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

@@ -1,18 +1,29 @@
 """The base class of all views.
 
 A view does not derive from the container it stands for, because code in C, such as a JSON encoder, would
-read the empty base object. Such code raises `TypeError` instead. Like `weakref.proxy`, a view reports the real
-`__class__`, so `isinstance` holds, and it is copied, saved and returned as the real container.
+read the empty base object. Such code raises `TypeError` instead. Like `weakref.proxy`, a view reports the
+real `__class__`, so `isinstance` holds, and it is copied, saved and returned as the real container.
 
 An operation that reads every element anyway runs on a real copy, which makes its answer Python's own.
 """
 
+import re
 from collections.abc import Callable
 from reprlib import recursive_repr
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
+from mosaik.machines.calls import text_of
 from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
 from mosaik.machines.views.elements import Elements
+
+#: How code in C complains of a view. `json` names its `__class__`, and others its type.
+_COMPLAINT: Final = re.compile(r"(Dict|Counter|Set|Deque)View\b|([dD]ict|Counter) is not JSON")
+
+
+def add_remedy(error: Exception) -> None:
+    """Extend the message of a `TypeError` with which a function refused a view."""
+    if type(error) is TypeError and _COMPLAINT.search(text := text_of(error)):
+        error.args = (f"{text}. This attribute of a Machine is a view of rows; pass its copy()",)
 
 
 def real(value: Any) -> Any:

@@ -123,6 +123,15 @@ def forced_change_of_a_failed_command_is_not_seen() -> None:
     assert replicas.read(lambda it: it.b[1]) == Price(5)
 
 
+def scan_of_cached_records_shows_a_later_change() -> None:
+    replicas = filled()
+    replicas.changes(lambda it: it.b.update({1: Price(1), 2: Price(2)}))
+    for _ in range(2):
+        replicas.read("list(self.b.values())")
+    replicas.changes("self.b[2] = self.b[1]")
+    assert replicas.read(lambda it: it.b.values()) == [Price(1), Price(1)]
+
+
 def rejection_of_a_query_holds_real_copies() -> None:
     def body(machine: Any) -> None:
         raise Rejected(machine.a)
@@ -154,6 +163,9 @@ RULES: dict[Callable[[], None], Change] = {
     failed_timer_is_removed: edits(Runner.run, "), fired)", "))"),
     reading_with_a_new_field_rewrites_no_row: edits(Access.save, "codec.has_converted", "False"),
     forced_change_of_a_failed_command_is_not_seen: edits(Elements.value, "access.is_query", "True"),
+    scan_of_cached_records_shows_a_later_change: edits(
+        cells.CellCodec.cached, "old[0] == cells", "True"
+    ),
     rejection_of_a_query_holds_real_copies: edits(Runner.query, "detach(rejection)", "rejection"),
     migration_appears_only_when_committed: edits(Runner.stage, ".fork()", ""),
 }
@@ -170,9 +182,15 @@ def test_rule_holds_and_fails_with_planted_bug(
 
 
 def test_scan_ends_when_the_time_is_up() -> None:
-    replicas, seen = filled(), list[None]()
+    replicas, seen = filled(), list[int]()
+
+    def scan(machine: Any) -> None:
+        for key in machine.a:
+            replicas.budget.exhaust()
+            seen.append(key)
+
     with pytest.raises(TimeLimitExceeded):
-        replicas.read(lambda it: seen.extend(replicas.budget.exhaust() for _ in it.a))
+        replicas.read(scan)
     assert 0 < len(seen) < 600
 
 

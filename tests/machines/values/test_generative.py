@@ -21,7 +21,9 @@ BUGS: Final[dict[str, Change]] = {
         "return (shape.cls.__name__ == 'Stock' and value.__post_init__(1)) or value",
     ),
     "a result is copied through its initializer": edits(
-        copying._start, "if shape is None:", "if shape is None or cls.__name__ == 'Ticket':"
+        copying.copy_value,
+        "done.append(copy)",
+        "done.append((type(copy).__name__ == 'Ticket' and copy.__post_init__()) or copy)",
     ),
     "the keys of an OrderedDict are in insertion order": edits(
         shapes._Dict.split,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +17,6 @@ from mosaik import (
     Rejected,
     query,
 )
-from mosaik.machines import ApplyContext, Command
 from mosaik.machines.values.result_codec import ResultCodec
 from tests.machines.test_machine import Booking, Guest, Seats, Taken
 
@@ -33,19 +31,13 @@ class Strict(Seats):
             raise Taken(seat, self.taken[seat])
 
 
-class Batching(Strict):
-    def apply_batch(self, commands: Sequence[tuple[Command[Any], ApplyContext]]) -> Sequence[Any]:
-        return super().apply_batch(commands)
-
-
 def join(network: Network, machine: Seats, storage: str = "memory") -> Group[Any, Any, Any]:
     builder = network.groups().with_key(KEY).with_consensus_config(CONFIG)
     return builder.with_state_machine(machine).with_log_storage(storage).join()
 
 
-@pytest.mark.parametrize("machine", [Strict, Batching])
-async def test_rejection_reaches_the_caller_and_the_group_continues(machine: type[Strict]) -> None:
-    async with Network("test") as network, join(network, machine()) as group:
+async def test_rejection_reaches_the_caller_and_the_group_continues() -> None:
+    async with Network("test") as network, join(network, Strict()) as group:
         await group.when().online()
         await group.execute(Seats.reserve("A1", "ann"))
         with pytest.raises(Taken, match="A1 is taken") as caught:

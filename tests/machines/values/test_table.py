@@ -4,7 +4,7 @@ from datetime import date, datetime
 from enum import Enum
 from itertools import product
 from math import inf, nan
-from typing import Any, Final
+from typing import Any, Final, cast
 from uuid import UUID
 
 import pytest
@@ -62,8 +62,9 @@ def test_mistaken_key_or_bound_raises_with_a_remedy() -> None:
         table.range(prefix="ann")
     with pytest.raises(TypeError, match="NaN cannot be a key"):
         table[nan] = 0
-    table[Enum("One", "A")["A"]] = 0
+    one, other = (cast("Any", Enum)(name, "A") for name in ("One", "Other"))
+    table[one.A] = 0
     with pytest.raises(TypeError, match="members of one enum"):
-        table[Enum("Other", "A")["A"]] = 0
+        table[other.A] = 0
     with pytest.raises(ConfigError, match="use its timestamp"):
         Replicas(a=(Table[datetime, int], {}))

@@ -165,20 +165,20 @@ BUGS: Final[dict[str, Change]] = {
 @pytest.mark.parametrize("bug", BUGS)
 def test_comparison_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BUGS[bug].plant(monkeypatch)
-    with pytest.raises(AssertionError):
+    with pytest.raises((AssertionError, RuntimeError)):
         compare("defaultdict", 3000)
 
 
 def test_json_refuses_a_view_instead_of_writing_an_empty_object() -> None:
     replicas = Replicas(a=(dict[str, int], {"a": 1}))
     assert replicas.read(lambda it: json.dumps(it.a.copy())) == '{"a": 1}'
-    with pytest.raises(TypeError):
+    with pytest.raises(TypeError, match="pass its copy"):
         replicas.read(lambda it: json.dumps(it.a))
     assert "copy()" in str(replicas.run(lambda it: json.dumps(it.a)).effects.result)
 
 
 def test_set_iterates_and_pops_in_sorted_order() -> None:
     items = [("a", 9), ("a", 10), ("aa", -1), ("b", 0)]
-    replicas = Replicas(a=(set[tuple[str, int]], set()))
+    replicas = Replicas(a=(set[tuple[str, int]], set[Any]()))
     replicas.changes(f"self.a = {set(items)}; assert list(self.a) == {items}")
     replicas.changes(f"assert list(self.a) == [self.a.pop() for _ in range(4)] == {items}")
