@@ -11,7 +11,9 @@ import pytest
 
 from mosaik import Machine, Table
 from mosaik.errors import ConfigError
+from mosaik.machines.values.keys import place_of
 from tests.machines.evaluation.replicas import Replicas
+from tests.machines.values.everyday import Plan
 
 TEXTS: Final = ["", "\0", "a", "a\0", "a\0b", "a\1", "ab", "é", "\udc80", "\U0010ffff"]
 KEYS: Final[dict[str, list[Any]]] = {
@@ -68,3 +70,11 @@ def test_mistaken_key_or_bound_raises_with_a_remedy() -> None:
         table[other.A] = 0
     with pytest.raises(ConfigError, match="use its timestamp"):
         Replicas(a=(Table[datetime, int], {}))
+
+
+def test_key_keeps_the_bytes_under_which_stored_rows_are_found() -> None:
+    key = (None, -1.5, 300, b"\0", "é", UUID(int=1), date(2020, 1, 2), Plan.FREE)
+    assert place_of(key).hex() == (
+        "f6f0f27ffffe014008000000000000f28002012c00f400ff00f5c3a900f70000"
+        "0000000000000000000000000001f80b4092f9f5667265650000"
+    )
