@@ -1,4 +1,4 @@
-"""Back up a stopped node. The format is `mosaik.storage.backup`."""
+"""Back up a stopped node. The format is `mosaik.storage.backup.format`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
-from mosaik.storage.backup import (
+from mosaik.storage.backup.file import backup_path, write_backup
+from mosaik.storage.backup.format import (
     BackupHeader,
     BlockingRunner,
     LogHeader,
@@ -26,7 +27,6 @@ from mosaik.storage.backup import (
     stream_backup,
     truncate_header,
 )
-from mosaik.storage.backup_file import backup_path, write_backup
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log

@@ -36,7 +36,7 @@ from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.backup import LogHeader, read_header, verify_run
+from mosaik.storage.backup.format import LogHeader, read_header, verify_run
 from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.offline import open_offline, require_file_owner
 from mosaik.storage.registry import open_storage

@@ -65,7 +65,7 @@ from mosaik.primitives.membership import (
     configuration_codec,
     next_store_id,
 )
-from mosaik.storage.backup import (
+from mosaik.storage.backup.format import (
     BackupContents,
     LogHeader,
     read_runs,

@@ -22,7 +22,7 @@ from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, Storag
 from mosaik.primitives.encryption import Keys, keys_in_use
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import short
-from mosaik.storage.backup import SNAPSHOT_ERRORS, no_snapshot_error
+from mosaik.storage.backup.format import SNAPSHOT_ERRORS, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.snapshots import open_snapshot_store

@@ -63,8 +63,8 @@ from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
-from mosaik.storage.backup import verify_stream
-from mosaik.storage.backup_file import backup_path, write_backup
+from mosaik.storage.backup.file import backup_path, write_backup
+from mosaik.storage.backup.format import verify_stream
 from mosaik.transport.contract import Link, Transport
 
 if TYPE_CHECKING:

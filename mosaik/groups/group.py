@@ -27,7 +27,7 @@ from mosaik.machines.calls import Returning
 from mosaik.machines.events import EventPage, EventRequest
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
-from mosaik.storage.backup_file import write_backup
+from mosaik.storage.backup.file import write_backup
 
 C = TypeVar("C")
 Q = TypeVar("Q")

@@ -4,7 +4,7 @@ Each class stands for a URL. mosaik opens an instance through that URL, so the c
 produce the same files, and all groups in the store share one sync. Only a URL takes options.
 
 An application may also wrap an instance, override a method in a subclass, or call the `Storage`
-methods itself. The data is then laid out differently (`mosaik.storage.backends.user.builtin`), and
+methods itself. The data is then laid out differently (`mosaik.storage.adapter.builtin`), and
 a store written in one way cannot be opened in the other.
 """
 
@@ -13,8 +13,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from mosaik.errors import ConfigError
+from mosaik.storage.adapter.builtin import LogStore
 from mosaik.storage.backends.memory import MemoryEngine
-from mosaik.storage.backends.user.builtin import LogStore
 from mosaik.storage.engine import Engine
 from mosaik.storage.url import StorageURL
 

@@ -1,6 +1,6 @@
 """`Storage`: the protocol of a log store that an application writes itself.
 
-``docs/how-to/write-a-store.md`` has a complete example. `mosaik.storage.backends.user.adapter`
+``docs/how-to/write-a-store.md`` has a complete example. `mosaik.storage.adapter.engine`
 builds the rest of the storage contract on it.
 """
 

@@ -20,7 +20,7 @@ from mosaik._util.validation import nearest
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.ids import DIGEST_SIZE
-from mosaik.storage.backends.user.plugin import (
+from mosaik.storage.adapter.plugin import (
     ClassPlugin,
     instance_url,
     open_instance,

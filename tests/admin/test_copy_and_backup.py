@@ -34,7 +34,8 @@ from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBat
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, Store, open_storage
-from mosaik.storage.backup import (
+from mosaik.storage.backup.file import backup_path, write_backup
+from mosaik.storage.backup.format import (
     BackupHeader,
     LogHeader,
     check_backup,
@@ -43,7 +44,6 @@ from mosaik.storage.backup import (
     stream_backup,
     truncate_header,
 )
-from mosaik.storage.backup_file import backup_path, write_backup
 from tests.storage.support import OTHER, PEER, entries, identity
 
 T = TypeVar("T")

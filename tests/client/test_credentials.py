@@ -41,7 +41,7 @@ from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
-from mosaik.storage.backup import check_backup
+from mosaik.storage.backup.format import check_backup
 from mosaik.transport import CloseReason, Link, MemoryHub
 from tests.client.member import ALONE, KEY, Member, member
 from tests.client.test_limits import close_code, frame, raw_link, receive

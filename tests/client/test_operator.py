@@ -37,7 +37,7 @@ from mosaik.groups.runtime.backup import stream_group
 from mosaik.machines import Counter, KeyValue, Map, NoOp
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
-from mosaik.storage.backup import check_backup
+from mosaik.storage.backup.format import check_backup
 from mosaik.transport.contract import CloseReason, Link
 from tests.client.member import ALONE, KEY, Member, member
 from tests.groups.bonds.test_admission import CLASS, DatedValidator

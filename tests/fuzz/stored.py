@@ -35,10 +35,10 @@ from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.run import Run, decode_run, decode_runs, join_runs, runs_of, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
-from mosaik.storage import backup
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sql import sqlite_wal
-from mosaik.storage.backup import LogHeader
+from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.format import metadata, segments, watermark
 from mosaik.storage.url import StorageURL
@@ -419,7 +419,9 @@ TARGETS: Final = {
         ("mosaik.storage.backends.sql.sqlite_wal", "mosaik.storage.backends.rocksdb.wal"),
     ),
     "backup": Target(
-        backups, (restore, restore_resealed), ("mosaik.storage.backup", "mosaik.primitives.entry")
+        backups,
+        (restore, restore_resealed),
+        ("mosaik.storage.backup.format", "mosaik.primitives.entry"),
     ),
     "snapshot": Target(
         snapshot_files,

@@ -20,7 +20,7 @@ from mosaik import GroupKey
 from mosaik._util.descriptors import new_socket, track_socket, tracking
 from mosaik.machines import Counter
 from mosaik.storage import SqliteLogStore, open_storage
-from mosaik.storage.backends.user.plugin import open_instance
+from mosaik.storage.adapter.plugin import open_instance
 from tests.processes.support.forking import descriptors
 from tests.storage.store.test_fork_safety import run_forked
 from tests.storage.stores import ROOT, require

@@ -31,7 +31,7 @@ from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.admin.restore import force_new_cluster, last_time_ms, reconfigured_settings
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
-from mosaik.storage.backup import intact_header, truncate_header
+from mosaik.storage.backup.format import intact_header, truncate_header
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log, list_groups, reset_log, start_new_cluster
 from mosaik.storage.store.state import log_id_of

@@ -15,7 +15,7 @@ from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor
-from mosaik.storage.backup import SNAPSHOT_ERRORS, intact_header
+from mosaik.storage.backup.format import SNAPSHOT_ERRORS, intact_header
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import (

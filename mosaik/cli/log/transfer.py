@@ -30,7 +30,7 @@ from mosaik.cli.output import (
 from mosaik.errors import ConfigError
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.ids import short
-from mosaik.storage.backup import check_backup, is_encrypted
+from mosaik.storage.backup.format import check_backup, is_encrypted
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
 

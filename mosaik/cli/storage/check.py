@@ -19,7 +19,7 @@ from mosaik.cli.local_classes import search_working_directory
 from mosaik.cli.options import json_option
 from mosaik.cli.output import print_lines, progress_bar
 from mosaik.errors import ConfigError
-from mosaik.storage.backends.user.plugin import class_url
+from mosaik.storage.adapter.plugin import class_url
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.state import FENCED
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.storage.backup import (
+from mosaik.storage.backup.format import (
     SNAPSHOT_ERRORS,
     BackupHeader,
     LogHeader,

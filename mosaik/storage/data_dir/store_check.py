@@ -42,7 +42,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.ids import short
 from mosaik.primitives.membership import is_successor
-from mosaik.storage.backends.user.plugin import opens_by_url
+from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.engine import Probe

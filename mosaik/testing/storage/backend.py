@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 
 from mosaik.errors import ConfigError
 from mosaik.storage import Description, Storage, Store
-from mosaik.storage.backends.user.plugin import class_url
+from mosaik.storage.adapter.plugin import class_url
 from mosaik.testing.ports import free_ports
 from mosaik.testing.storage.worker.launcher import Launcher, Place
 

@@ -17,7 +17,7 @@ from mosaik.errors import StorageFull
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.primitives.membership import Replica, configuration_codec
 from mosaik.storage import open_existing, open_storage
-from mosaik.storage.backup import read_header
+from mosaik.storage.backup.format import read_header
 from mosaik.storage.store.maintenance import reset_log
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport.identity import Identity

@@ -17,7 +17,7 @@ import pytest
 from mosaik.admin.copy import copy_log
 from mosaik.cli import main
 from mosaik.storage import GroupLog, Store, open_existing, open_storage
-from mosaik.storage.backup import LogHeader, read_header
+from mosaik.storage.backup.format import LogHeader, read_header
 from tests.admin.test_copy_and_backup import IDENTITY, bootstrapped
 from tests.cli.stores import corrupt_entries, lose_last_segment, lose_log, make_store, run_json
 from tests.storage.backends import example_plugin

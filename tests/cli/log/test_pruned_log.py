@@ -21,9 +21,10 @@ from mosaik.errors import (
 )
 from mosaik.machines import Counter
 from mosaik.primitives.entry import join_sealed
-from mosaik.storage import LogIdentity, backup
-from mosaik.storage.backup import LogHeader, read_header
-from mosaik.storage.backup_file import write_backup
+from mosaik.storage import LogIdentity
+from mosaik.storage.backup import format as backup
+from mosaik.storage.backup.file import write_backup
+from mosaik.storage.backup.format import LogHeader, read_header
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.store import EngineStore
 from mosaik.testing import read_log

@@ -15,7 +15,7 @@ from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.snapshots import inventory
 from mosaik.machines import Counter
-from mosaik.storage.backup import check_backup, read_backup
+from mosaik.storage.backup.format import check_backup, read_backup
 from tests.groups.fakes import FakeStore, World
 from tests.groups.runtime.log.test_storage_faults import Fault, formed
 from tests.groups.runtime.snapshots import harness

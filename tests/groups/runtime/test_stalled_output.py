@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mosaik.storage import backup_file
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.backup import file as backup_file
 from mosaik.storage.snapshots import file, stalls
 from tests.groups.runtime.snapshots.harness import ONE, FlakyStore, Gate, Probe, running
 

@@ -25,7 +25,7 @@ from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.offline import open_offline
 from mosaik.transport.identity import KEY_NAME, read_key_file
-from tests.storage.backends.user.stores import CountingLmdb, DictStore
+from tests.storage.adapter.stores import CountingLmdb, DictStore
 from tests.storage.durability.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
 from tests.storage.stores import require
 from tests.waiting import until

@@ -10,8 +10,8 @@ from typing import Any, Final
 from mosaik.errors import ConfigError
 from mosaik.groups._host import HostNode
 from mosaik.storage import Storage, Store
-from mosaik.storage.backends.user.builtin import is_native
-from mosaik.storage.backends.user.plugin import instance_url
+from mosaik.storage.adapter.builtin import is_native
+from mosaik.storage.adapter.plugin import instance_url
 from mosaik.storage.protocol import require_storage
 from mosaik.storage.url import StorageURL, is_memory_url
 

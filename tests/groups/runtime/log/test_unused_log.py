@@ -23,7 +23,7 @@ from mosaik.tickets import Ticket
 from tests.groups.bonds.test_bootstrap_guard import AnyGroup, Nodes, nodes
 from tests.groups.fakes import fast
 from tests.groups.test_config import KIND
-from tests.storage.backends.user.stores import DictStore
+from tests.storage.adapter.stores import DictStore
 from tests.storage.stores import require
 from tests.waiting import until
 

@@ -17,7 +17,7 @@ from mosaik.groups import Group
 from mosaik.machines import Counter
 from mosaik.storage import InMemoryLogStore, SqliteLogStore
 from tests.groups.fakes import fast
-from tests.storage.backends.user.stores import DictStore
+from tests.storage.adapter.stores import DictStore
 
 KEY, OTHER_KEY = GroupKey.generate(), GroupKey.generate()
 

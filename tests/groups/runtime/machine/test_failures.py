@@ -33,7 +33,7 @@ from mosaik.groups.runtime.machine.failures.judge import Judge
 from mosaik.groups.runtime.machine.failures.replica import Failures
 from mosaik.groups.runtime.machine.failures.rule import Evidence, blockers
 from mosaik.primitives.membership import Member, Replica, Role
-from mosaik.storage.backup import check_backup
+from mosaik.storage.backup.format import check_backup
 from mosaik.testing import Cluster, assert_replicas_agree
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.groups.runtime.snapshots import harness

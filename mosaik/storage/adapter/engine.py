@@ -52,7 +52,7 @@ from mosaik.errors import (
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
 from mosaik.primitives.session_header import command_of
-from mosaik.storage.backends.user.thread import StoreThread
+from mosaik.storage.adapter.thread import StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 from mosaik.storage.protocol import Batch, Storage, capabilities_of, command_type_of

@@ -35,10 +35,10 @@ from mosaik.storage import (
     open_existing,
     open_storage,
 )
-from mosaik.storage.backends.user import adapter
+from mosaik.storage.adapter import engine as adapter
 from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
+from tests.storage.adapter.stores import DictStore, NeverSyncs
 from tests.storage.backends.example_plugin import ROOT
-from tests.storage.backends.user.stores import DictStore, NeverSyncs
 from tests.storage.support import OTHER, PEER, entries, identity
 from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 

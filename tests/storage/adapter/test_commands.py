@@ -17,7 +17,7 @@ from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.storage import Batch, Storage, open_storage
 from tests.groups.fakes import fast
-from tests.storage.backends.user.stores import DictStore
+from tests.storage.adapter.stores import DictStore
 from tests.storage.support import PEER, identity
 
 

@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Final, TypeGuard
 from mosaik._util.descriptors import track_files
 from mosaik._util.fs import make_directory
 from mosaik.errors import StorageClosed, StorageMismatch
-from mosaik.storage.backends.user.adapter import WINDOW
+from mosaik.storage.adapter.engine import WINDOW
 from mosaik.storage.engine import Change, Engine, Location
 from mosaik.storage.plugin import EnginePlugin, require_driver
 from mosaik.storage.protocol import METHODS, Batch

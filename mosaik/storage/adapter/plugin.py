@@ -26,9 +26,9 @@ import msgspec
 
 from mosaik._util.fs import make_directory
 from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
-from mosaik.storage.backends.user.adapter import RemoteStorageEngine, StorageEngine
-from mosaik.storage.backends.user.builtin import is_native
-from mosaik.storage.backends.user.thread import StoreMethodError
+from mosaik.storage.adapter.builtin import is_native
+from mosaik.storage.adapter.engine import RemoteStorageEngine, StorageEngine
+from mosaik.storage.adapter.thread import StoreMethodError
 from mosaik.storage.engine import INTERRUPTS, Layout, Probe
 from mosaik.storage.plugin import Plugin
 from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage

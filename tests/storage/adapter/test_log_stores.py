@@ -21,8 +21,8 @@ from mosaik.storage import (
     list_backends,
     open_storage,
 )
-from mosaik.storage.backends.user.adapter import WINDOW
-from tests.storage.backends.user.stores import CountingLmdb
+from mosaik.storage.adapter.engine import WINDOW
+from tests.storage.adapter.stores import CountingLmdb
 from tests.storage.support import PEER, entries, identity
 
 CLASSES: dict[str, Callable[[Path], Storage[Any]]] = {

@@ -1,0 +1,1 @@
+"""Backups of a log: their format, and how a backup file is written."""
