@@ -90,6 +90,7 @@ nav:
           - how-to/recover-from-quorum-loss.md
       - Extend:
           - how-to/write-a-store.md
+          - how-to/write-an-async-store.md
           - how-to/write-an-engine.md
   - Reference:
       - reference/groups.md

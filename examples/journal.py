@@ -3,10 +3,10 @@
 import sqlite3
 from collections.abc import Iterable
 
-from mosaik.storage import Batch, Capability
+from mosaik.storage import Batch, Capability, Storage
 
 
-class Journal:
+class Journal(Storage):
     """A log store in one SQLite file."""
 
     durable = True  # write() returns after the data is synced

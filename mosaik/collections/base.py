@@ -12,7 +12,7 @@ from mosaik.groups import ConsensusConfig, Group, GroupKey, Observer, SnapshotPo
 from mosaik.groups.runtime.state import FENCED
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
-from mosaik.storage.protocol import Storage
+from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator
 
@@ -38,7 +38,7 @@ class OpenOptions(TypedDict, total=False):
     """
 
     key: Required[GroupKey]
-    storage: str | Storage[Any] | Store
+    storage: str | Storage[Any] | AsyncStorage[Any] | Store
     consensus: ConsensusConfig
     snapshots: SnapshotPolicy | None
     tickets: Sequence[TicketValidator]

@@ -1,12 +1,17 @@
-"""Log storage: the contract, the built-in backends, and the interfaces for adding a backend.
+"""Log storage: the `Storage[Command]` protocol, the built-in stores, and plugins.
 
-To choose a store, pass a built-in one such as `LmdbLogStore`, or a URL, to ``with_log_storage``.
+A log store is a class with five methods: ``open``, ``state``, ``read``, ``write`` and ``close``. They
+block in a `Storage`, and are coroutines in an `AsyncStorage`. Pass an instance to
+``with_log_storage``, or register the class so that a URL in the configuration selects it:
 
-To write a store, implement one of two interfaces:
+```toml
+[project.entry-points."mosaik.storage"]
+journal = "my_package:Journal"
+```
 
-- `Storage` is the simplest: one class with five methods that holds one group's log.
-- `Engine`, registered with `EnginePlugin`, holds the logs of many groups and syncs them together.
-  The built-in backends use it.
+`InMemoryLogStore`, `SqliteLogStore`, `LmdbLogStore` and `RocksDbLogStore` derive from `Storage`, and are
+registered in this way. They take a shortcut: mosaik calls their `Engine`, which stores many entries
+per row. A plugin can do the same with `EnginePlugin`.
 
 `open_storage` opens a store, `Store.log` opens a group's log in it, and `Writer` runs the blocking
 calls off the event loop.
@@ -15,16 +20,14 @@ calls off the event loop.
 guarantees.
 """
 
+from mosaik.storage.backends.lmdb.store import LmdbLogStore
+from mosaik.storage.backends.memory import InMemoryLogStore
+from mosaik.storage.backends.rocksdb.store import RocksDbLogStore
+from mosaik.storage.backends.sql.sqlite_store import SqliteLogStore
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
-from mosaik.storage.log_stores import (
-    InMemoryLogStore,
-    LmdbLogStore,
-    RocksDbLogStore,
-    SqliteLogStore,
-)
 from mosaik.storage.plugin import EnginePlugin
-from mosaik.storage.protocol import Batch, Storage
+from mosaik.storage.protocol import AsyncStorage, Batch, Storage
 from mosaik.storage.registry import (
     Backend,
     examine_storage,
@@ -37,10 +40,12 @@ from mosaik.storage.store.pool import Store
 from mosaik.storage.url import Seconds, Size, StorageURL
 from mosaik.storage.writer import Writer
 
-__all__ = [
+__all__ = [  # The reference page has this order.
+    "Storage",
+    "AsyncStorage",
+    "Batch",
     "SEGMENT_SIZE",
     "Backend",
-    "Batch",
     "Capability",
     "Change",
     "Description",
@@ -56,7 +61,6 @@ __all__ = [
     "Seconds",
     "Size",
     "SqliteLogStore",
-    "Storage",
     "StorageURL",
     "Store",
     "Writer",

@@ -151,7 +151,7 @@ class Engine(Protocol):
         ...
 
     def commit(self, changes: Sequence[Change]) -> None:
-        """Apply all changes atomically, and return when they are as durable as the sync mode promises.
+        """Apply all changes atomically, and return when they are synced to stable storage.
 
         Raises:
             StorageFull: There is no space, and nothing was written.

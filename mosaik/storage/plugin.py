@@ -1,14 +1,14 @@
 """Plugins: how a backend is registered under a URL scheme.
 
 A package adds a backend with an entry point in the group ``mosaik.storage``. The entry point's name
-is the scheme, and its value is an `EnginePlugin` or a `Storage` class:
+is the scheme, and its value is a `Storage` class, an `AsyncStorage` class or an `EnginePlugin`:
 
 ```toml
 [project.entry-points."mosaik.storage"]
-mything = "my_package.storage:plugin"
+mything = "my_package.storage:MyStore"
 ```
 
-For an `Engine`, `EnginePlugin` builds that object from the function that opens the engine:
+For an `Engine`, `EnginePlugin` builds the value from the function that opens the engine:
 
 ```python
 plugin = EnginePlugin("mything", MyOptions, open_engine, drivers=("mydriver",))
@@ -41,6 +41,7 @@ from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.open import (
     StoreFiles,
+    Wrap,
     make_store_directory,
     open_engine_store,
     translate_open_errors,
@@ -75,7 +76,7 @@ class Plugin(ABC, Generic[O]):
     capabilities: frozenset[Capability] = frozenset()
     drivers: Sequence[str] = ()
     install = ""
-    api_version = API_VERSION
+    api_version = 1  # Not `API_VERSION`: an old plugin would inherit each new number.
     delegates = False
     remote = False
     wraps = False
@@ -145,6 +146,8 @@ class EnginePlugin(Plugin[O]):
             empty store from a used one. The default matches every file.
         inspect: Checks a closed store's files without the engine, and raises `CorruptEntry` if they
             are corrupt. Provide it if corrupt files can make the engine crash the process.
+        api_version: The version of the plugin interface that the backend was written for, as a
+            literal. A mosaik with another version refuses to load it.
     """
 
     def __init__(
@@ -160,6 +163,7 @@ class EnginePlugin(Plugin[O]):
         suffix: str = "",
         files: Sequence[str] = ("*",),
         inspect: Callable[[Location], None] | None = None,
+        api_version: int = 1,
     ) -> None:
         super().__init__(scheme, options)
         self.connect: Final = connect
@@ -170,8 +174,21 @@ class EnginePlugin(Plugin[O]):
         self.suffix: Final = suffix
         self.files: Final = tuple(files)
         self.inspect: Final = inspect
+        self.api_version = api_version
 
     def open(self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes) -> Store:
+        key, open_ = self._opener(url, options, data_dir, peer)
+        return share(key, options, lambda: open_(key), peer=peer)
+
+    def _opener(
+        self,
+        url: StorageURL,
+        options: O,
+        data_dir: Path | None,
+        peer: bytes,
+        wrap: Wrap | None = None,
+    ) -> tuple[str, Callable[[str], EngineStore]]:
+        """Return the key under which a store is shared, and the function that opens it under a key."""
         files, remote_watermark = self._files(url, data_dir), self.watermark_path(url, data_dir)
         if files is not None:
             located = StorageURL.from_path(self.scheme, files.path, url.query)
@@ -187,7 +204,7 @@ class EnginePlugin(Plugin[O]):
             moved = StorageURL.from_path(self.scheme, path, url.query)
             return self.connect(Location(url=moved, path=path), options)
 
-        def open_() -> EngineStore:
+        def open_(key: str) -> EngineStore:
             with translate_open_errors(display_url):
                 if files is not None:
                     files.prepare()
@@ -202,9 +219,10 @@ class EnginePlugin(Plugin[O]):
                     remote_watermark=remote_watermark,
                     is_engine_file=store_file_matcher(location.path, self.files),
                     place=EnginePlace(files.path, connect_at) if files else None,
+                    wrap=wrap,
                 )
 
-        return share(key, options, open_, peer=peer)
+        return key, open_
 
     def probe(
         self, url: StorageURL, options: O, *, data_dir: Path | None, peer: bytes
@@ -263,6 +281,14 @@ class EnginePlugin(Plugin[O]):
     def _connect(self, location: Location, options: O, display_url: str) -> Engine:
         with require_driver(self, display_url):
             return self.connect(location, options)
+
+
+def open_wrapped(
+    plugin: EnginePlugin[O], url: StorageURL, options: O, *, key: str, peer: bytes, wrap: Wrap
+) -> EngineStore:
+    """Open the store at a complete URL with a wrapper around its engine, without sharing it."""
+    _, open_ = plugin._opener(url, options, None, peer, wrap)  # pyright: ignore[reportPrivateUsage]
+    return open_(key)
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""`Storage`: the protocol of a log store that an application writes itself.
+"""`Storage[Command]`, the protocol of a log store, and `AsyncStorage[Command]`, its form for asyncio.
 
 ``docs/how-to/write-a-store.md`` has a complete example. `mosaik.storage.adapter.engine`
 builds the rest of the storage contract on it.
@@ -17,6 +17,7 @@ from typing import (
     Final,
     Generic,
     Protocol,
+    TypeAlias,
     TypeVar,
     get_args,
     get_origin,
@@ -28,13 +29,14 @@ import msgspec
 from mosaik.errors import ConfigError
 from mosaik.storage.contract import Capability
 
-C_contra = TypeVar("C_contra", contravariant=True)
-if TYPE_CHECKING:  # A store that ignores the commands writes a bare `Batch`.
+if TYPE_CHECKING:  # A store that ignores the commands writes a bare `Storage` and `Batch`.
     import typing_extensions
 
     C_co = typing_extensions.TypeVar("C_co", covariant=True, default=Any)
+    C_contra = typing_extensions.TypeVar("C_contra", contravariant=True, default=Any)
 else:
     C_co = TypeVar("C_co", covariant=True)
+    C_contra = TypeVar("C_contra", contravariant=True)
 
 #: The required methods of a `Storage`, with their parameters.
 METHODS: Final = {
@@ -87,12 +89,14 @@ class Storage(Protocol[C_contra]):
     The methods block. mosaik calls them one at a time, never on an event loop, and makes all calls from
     `open` to `close` on the same thread. The constructor only records its arguments.
 
-    Two optional attributes are read, too:
+    Three optional attributes are read, too:
 
     - ``path``: the store's file or directory. mosaik keeps its lock and watermark beside it. Without this
       attribute it keeps them in the node's data directory.
     - ``capabilities``: the set of `Capability` that a durable store declares. The default is all
       but ``SYNC_FAILURE_SAFE``, which few engines provide.
+    - ``api_version``: the version of the plugin interface that the class of an entry point was written
+      for. The default is 1.
 
     Attributes:
         durable: True if `write` returns only after the batch is synced to stable storage. False if the
@@ -131,8 +135,56 @@ class Storage(Protocol[C_contra]):
         """Release the connection. This is not called if the process is killed."""
 
 
+@runtime_checkable
+class AsyncStorage(Protocol[C_contra]):
+    """A `Storage` whose five methods are coroutines, for drivers such as asyncpg and aiofiles.
+
+    The contract and the optional attributes are the same. mosaik awaits the methods one at a time, on
+    an event loop and a thread that belong to this store, and never cancels them. So connect in `open`,
+    and use nothing that is bound to the application's loop. The loop keeps running between calls.
+    Tasks that remain when mosaik has finished with the store are cancelled.
+
+    Attributes:
+        durable: See `Storage`.
+    """
+
+    durable: bool
+
+    @abstractmethod
+    async def open(self) -> None:
+        """Connect to the store, and create it if it does not exist. See `Storage.open`."""
+
+    @abstractmethod
+    async def state(self) -> bytes | None:
+        """Return the state record of the last batch, or None if no batch was ever written."""
+
+    @abstractmethod
+    async def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        """Return the ``(index, data)`` pairs from ``first`` to ``last``, both included, in any order."""
+
+    @abstractmethod
+    async def write(self, batch: Batch[C_contra]) -> None:
+        """Apply a batch atomically. See `Storage.write`, also for the errors."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Release the connection. This is not called if the process is killed."""
+
+
+AnyStorage: TypeAlias = Storage[Any] | AsyncStorage[Any]
+
+
+def is_async(store: object) -> bool:
+    """Return True if an instance or a class is meant to be an `AsyncStorage`."""
+    cls = store if isinstance(store, type) else type(store)
+    return AsyncStorage in cls.__mro__ or any(
+        inspect.iscoroutinefunction(getattr(store, method, None)) for method in METHODS
+    )
+
+
 def require_storage(store: object) -> None:
-    """Check that an instance or a class implements `Storage`, without calling its methods."""
+    """Check that an instance or a class implements either protocol, without calling its methods."""
+    awaits = is_async(store)
     is_class = isinstance(store, type)
     name = (store if isinstance(store, type) else type(store)).__qualname__
     missing: list[str] = []
@@ -142,9 +194,12 @@ def require_storage(store: object) -> None:
         signature = f"{method}({', '.join(parameters)})"
         if not callable(member) or getattr(member, "__isabstractmethod__", False):
             missing.append(signature)
-        elif inspect.iscoroutinefunction(member) or inspect.isasyncgenfunction(member):
-            problems.append(f"{method} must be a plain def, not async def (it runs on a thread)")
-        elif not is_class and not _accepts(member, len(parameters)):
+            continue
+        if inspect.isasyncgenfunction(member):
+            problems.append(f"{method} must return its result, not yield it")
+        elif awaits and not inspect.iscoroutinefunction(member):
+            problems.append(f"{method} must be an async def (all five methods are, or none)")
+        if not is_class and not _accepts(member, len(parameters)):
             problems.append(f"{method} cannot be called as {signature}")
     if missing:
         problems.insert(0, f"it lacks the methods {', '.join(missing)}")
@@ -155,7 +210,8 @@ def require_storage(store: object) -> None:
             "`durable = False` (the data ends with the process)"
         )
     if problems:
-        raise ConfigError(f"{name} does not implement Storage: {'; '.join(problems)}")
+        protocol = "AsyncStorage" if awaits else "Storage"
+        raise ConfigError(f"{name} does not implement {protocol}: {'; '.join(problems)}")
     if not is_class:
         capabilities_of(store)
         path_of(store)
@@ -185,11 +241,24 @@ def capabilities_of(store: object) -> frozenset[Capability]:
 
 
 def command_type_of(store: object) -> Any:
-    """Return ``T`` if the store's class derives from ``Storage[T]``, and otherwise None."""
-    for cls in type(store).__mro__:
-        for base in vars(cls).get("__orig_bases__", ()):
-            if get_origin(base) is Storage and not isinstance(get_args(base)[0], TypeVar):
-                return get_args(base)[0]
+    """Return ``T`` if the store is a ``Storage[T]`` or ``AsyncStorage[T]``, and otherwise None."""
+    # `typing` sets this attribute on the result of `Class[T](...)`.
+    found = _command_type(getattr(store, "__orig_class__", type(store)))
+    return None if isinstance(found, TypeVar) else found
+
+
+def _command_type(alias: Any) -> Any:
+    """Return what a class, or ``Class[...]``, passes to the protocol through its bases."""
+    cls = get_origin(alias) or alias
+    if cls in (Storage, AsyncStorage):
+        return next(iter(get_args(alias)), None)
+    arguments = dict(zip(getattr(cls, "__parameters__", ()), get_args(alias), strict=False))
+    for base in vars(cls).get("__orig_bases__", getattr(cls, "__bases__", ())):
+        found = _command_type(base)
+        if isinstance(found, TypeVar):
+            found = arguments.get(found)
+        if found is not None:
+            return found
     return None
 
 

@@ -21,14 +21,14 @@ from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.adapter.plugin import (
-    ClassPlugin,
     instance_url,
     open_instance,
+    plugin_of_class,
     probe_instance,
 )
 from mosaik.storage.engine import Probe
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
-from mosaik.storage.protocol import Storage
+from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, read_options
 
@@ -61,7 +61,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def open_storage(
-    where: str | StorageURL | Storage[Any],
+    where: str | StorageURL | Storage[Any] | AsyncStorage[Any],
     *,
     peer: bytes,
     data_dir: str | os.PathLike[str] | None = None,
@@ -72,7 +72,7 @@ def open_storage(
     last handle.
 
     Args:
-        where: A URL, a `Storage`, or a backend's name for a store in ``data_dir``.
+        where: A URL, a `Storage`, an `AsyncStorage`, or a backend's name for a store in ``data_dir``.
         peer: The node's id, 32 bytes.
         data_dir: The node's data directory.
 
@@ -95,7 +95,10 @@ def open_storage(
 
 
 def probe_storage(
-    where: str | StorageURL | Storage[Any], *, peer: bytes, data_dir: Path | None
+    where: str | StorageURL | Storage[Any] | AsyncStorage[Any],
+    *,
+    peer: bytes,
+    data_dir: Path | None,
 ) -> Probe | None:
     """Find out whether a store exists, without creating it; None if the backend cannot tell. Blocks."""
     if not isinstance(where, str | StorageURL):
@@ -237,7 +240,7 @@ def _load(point: EntryPoint) -> Plugin[Any]:
     try:
         plugin = point.load()
         if isinstance(plugin, type):
-            plugin = ClassPlugin(point.name, plugin)
+            plugin = plugin_of_class(point.name, plugin)
     except Exception as error:  # A third-party module may raise anything.
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
@@ -249,10 +252,16 @@ def _load(point: EntryPoint) -> Plugin[Any]:
             "a Storage class"
         )
     loaded: Plugin[Any] = plugin  # pyright: ignore[reportUnknownVariableType]
-    if loaded.api_version != API_VERSION or loaded.scheme != point.name:
+    if loaded.api_version != API_VERSION:
         raise StorageUnavailable(
-            f"the storage backend {point.name!r} of {source} says that it is {loaded.scheme!r} for "
-            f"version {loaded.api_version} of the storage interface; this is version {API_VERSION}"
+            f"the storage backend {point.name!r} of {source} was written for version "
+            f"{loaded.api_version!r} of the storage interface, but this is version {API_VERSION}; "
+            f"install a release of {source} that supports this mosaik"
+        )
+    if loaded.scheme != point.name:
+        raise StorageUnavailable(
+            f"the storage backend {point.name!r} of {source} says that it is {loaded.scheme!r}; give "
+            "the entry point the name of the scheme"
         )
     return loaded
 

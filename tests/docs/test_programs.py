@@ -63,11 +63,19 @@ def tutorial(tmp_path: Path) -> Path:
 
 
 def test_readme_program_finds_its_value_on_the_second_run(tmp_path: Path) -> None:
-    (text,) = python_blocks(README)
+    text, _ = python_blocks(README)
     program = tmp_path / "tally.py"
     program.write_text(text)
     assert run(program) == "counted to 1\n"
     assert run(program) == "counted to 2\n"
+
+
+@pytest.mark.slow
+def test_readme_crash_test_passes(tmp_path: Path) -> None:
+    _, text = python_blocks(README)
+    (tmp_path / "test_count.py").write_text(text)
+    command = [sys.executable, "-m", "pytest", f"--basetemp={tmp_path / 'runs'}"]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=100)
 
 
 @pytest.mark.slow

@@ -130,6 +130,22 @@ def test_broken_plugin_error_names_its_distribution(
     assert not found.importable
 
 
+@pytest.mark.parametrize("kind", ["engine", "class"])
+@pytest.mark.parametrize("stated", ["", "api_version=2"])
+def test_plugin_loads_in_next_api_version_only_if_it_states_it(
+    install: Install, monkeypatch: pytest.MonkeyPatch, kind: str, stated: str
+) -> None:
+    sources = {
+        "engine": f"{TOY}plugin = EnginePlugin('toy', Options, connect, {stated})",
+        "class": f"from examples.journal import Journal\nclass plugin(Journal): {stated or 'pass'}",
+    }
+    monkeypatch.setattr("mosaik.storage.plugin.API_VERSION", 2)
+    monkeypatch.setattr("mosaik.storage.registry.API_VERSION", 2)
+    install("toy-store", f"toy_{kind}_{len(stated)}", sources[kind])
+    (found,) = [backend for backend in list_backends() if backend.scheme == "toy"]
+    assert found.importable if stated else "written for version 1" in found.problem
+
+
 def test_open_storage_refuses_bare_name_without_data_dir(install: Install) -> None:
     install("toy-store", "toy_e")
     with pytest.raises(ConfigError, match="data_dir"):

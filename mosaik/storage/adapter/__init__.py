@@ -1,1 +1,1 @@
-"""The backend for user-written `Storage` classes: an adapter to `Engine`, and the plugin that opens them."""
+"""The framework's side of `Storage` and `AsyncStorage`: opening a store, and running it as an `Engine`."""

@@ -2,26 +2,30 @@
 
 Theory of operation
 -------------------
-mosaik normally bypasses these methods and opens an instance through its URL (`is_native`). They
-run only if an application wraps an instance, overrides a method in a subclass, or calls them
-itself. They keep the caller's opaque entries and state record in the backend's engine, under
-reserved log keys. That differs from the layout that the URL produces, so each way of opening
-refuses a store that the other one wrote.
+An instance stands for a URL, and is opened in one of three ways:
+
+- If no method is overridden (`is_native`), mosaik opens the URL and calls the backend's `Engine` directly.
+- If only `write` is overridden, it does the same, and passes each commit through that method
+  (`mosaik.storage.adapter.observed`). The files are the same.
+- Any other subclass, a wrapper, or a direct caller may store bytes of its own. The five methods keep
+  these opaque entries and the state record in the engine, under reserved log keys. That is another
+  layout, and each layout is refused where the other is expected.
 """
 
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
-from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, ClassVar, Final, TypeGuard
 
 from mosaik._util.descriptors import track_files
 from mosaik._util.fs import make_directory
-from mosaik.errors import StorageClosed, StorageMismatch
+from mosaik.errors import ConfigError, StorageClosed, StorageMismatch
 from mosaik.storage.adapter.engine import WINDOW
 from mosaik.storage.engine import Change, Engine, Location
 from mosaik.storage.plugin import EnginePlugin, require_driver
-from mosaik.storage.protocol import METHODS, Batch
+from mosaik.storage.protocol import METHODS, Batch, C_contra, Storage
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.format.metadata import STORE_KEY
 from mosaik.storage.store.open import SidecarFiles, StoreLock
@@ -32,17 +36,19 @@ _STATE_KEY: Final = _PREFIX + b"\xff" * 8
 _ALL: Final = 1 << 62
 
 
-class LogStore:
+class LogStore(Storage[C_contra]):
     """An implementation of `Storage` on an `Engine`. ``url`` names the same store."""
 
     durable: bool = True
-    #: The backend's module and the name of its plugin there. Imported on first use.
-    _plugin: ClassVar[tuple[str, str]]
+    #: The backend's `EnginePlugin`, as ``module:name``. It is imported on first use.
+    _plugin: ClassVar[str]
 
     def __init__(self, url: StorageURL) -> None:
         self.url: Final = url
         self._engine: Engine | None = None
         self._resources = ExitStack()
+        if url.query:
+            read_options(url, self.plugin.options)
 
     @property
     def path(self) -> Path | None:
@@ -52,9 +58,7 @@ class LogStore:
     @property
     def plugin(self) -> EnginePlugin[Any]:
         """The backend that opens `url`."""
-        module, name = self._plugin
-        plugin: EnginePlugin[Any] = getattr(import_module(module), name)
-        return plugin
+        return plugin_of(type(self))
 
     @property
     def options(self) -> Any:
@@ -62,7 +66,7 @@ class LogStore:
         return read_options(self.url, self.plugin.options)
 
     def open(self) -> None:
-        """See `Storage.open`.
+        """Lock and open the store for direct calls, and create it if it does not exist.
 
         Raises:
             StorageMismatch: The store was written through its URL.
@@ -74,16 +78,26 @@ class LogStore:
             if engine.meta(STORE_KEY) is not None:
                 raise StorageMismatch(
                     f"this store was written through its URL or a plain {self.plugin.scheme} store class. "
-                    "A wrapper or a subclass uses another layout; give it a new path and move the log "
-                    "with `mosaik log copy`",
+                    "A wrapper, or a subclass that overrides more than write(), uses another layout; "
+                    "give it a new path and move the log with `mosaik log copy`",
                     url=self.url.text(),
                 )
             self._engine, self._resources = engine, resources.pop_all()
 
     def state(self) -> bytes | None:
+        """Return the state record of the last batch, or None if no batch was ever written.
+
+        Raises:
+            StorageClosed: The store is not open.
+        """
         return self._require_open().meta(_STATE_KEY)
 
     def read(self, first: int, last: int) -> list[tuple[int, bytes]]:
+        """Return the ``(index, data)`` pairs from ``first`` to ``last``, both included, in order.
+
+        Raises:
+            StorageClosed: The store is not open.
+        """
         engine = self._require_open()
         return [
             (index, data)
@@ -92,7 +106,20 @@ class LogStore:
             if start <= index <= end
         ]
 
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: Batch[C_contra]) -> None:
+        """Apply a batch in one transaction, which a durable store syncs.
+
+        To observe a store's writes, override only this method and pass the same batch on. Such a
+        subclass opens the data of its base class.
+
+        Raises:
+            StorageFull: There is no space, and nothing was written.
+            StorageClosed: The store is not open.
+        """
+        owner, commit = vars(batch).get("commit", (None, None))
+        if owner is self:
+            commit()
+            return
         deletions = [
             self._deletion(*window, batch.delete)
             for first, last in batch.delete
@@ -105,6 +132,7 @@ class LogStore:
         self._require_open().commit([*deletions, *puts, Change(log=_STATE_KEY, meta=batch.state)])
 
     def close(self) -> None:
+        """Close the database and release the lock. Closing twice has no effect."""
         self._engine = None
         self._resources.close()
 
@@ -147,11 +175,34 @@ class LogStore:
         return f"<{type(self).__name__} {self.url}>"
 
 
-def is_native(store: object) -> TypeGuard[LogStore]:
+def plugin_of(cls: type[LogStore]) -> EnginePlugin[Any]:
+    """Return the backend of a built-in store class."""
+    plugin: EnginePlugin[Any] = resolve_name(cls._plugin)  # pyright: ignore[reportPrivateUsage]
+    return plugin
+
+
+def is_native(store: object, *, except_for: str = "") -> TypeGuard[LogStore]:
     """Return True for a built-in store in which no method is overridden. Its URL opens it."""
-    return isinstance(store, LogStore) and all(
+    return LogStore in type(store).__mro__ and all(
         getattr(getattr(store, name), "__func__", None) is getattr(LogStore, name)
         for name in METHODS
+        if name != except_for
+    )
+
+
+def file_url(scheme: str, path: str | os.PathLike[str], **options: object) -> StorageURL:
+    """Return the URL for the arguments of a store class. An option that is None keeps its default."""
+    if not _is_path(path):
+        raise ConfigError(
+            f"a {scheme} store class takes a file system path; pass a URL to with_log_storage directly"
+        )
+    query = {name: str(value) for name, value in options.items() if value is not None}
+    return StorageURL.from_path(scheme, Path(path).absolute(), query)
+
+
+def _is_path(path: object) -> bool:
+    return isinstance(path, os.PathLike) or (
+        isinstance(path, str) and path != "" and "://" not in path
     )
 
 

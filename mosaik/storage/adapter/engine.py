@@ -31,31 +31,26 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property, partial
 from itertools import count
-from typing import Any, Final, NoReturn
+from typing import Final
 from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
 
 from mosaik.errors import (
-    CodecError,
-    ConfigError,
     CorruptEntry,
     StorageFull,
     StorageLocked,
     StorageUnavailable,
 )
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
-from mosaik.primitives.session_header import command_of
+from mosaik.storage.adapter.commands import CommandSource
 from mosaik.storage.adapter.thread import StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
-from mosaik.storage.protocol import Batch, Storage, capabilities_of, command_type_of
+from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of
 from mosaik.storage.store.format.metadata import RecordCodec
 from mosaik.storage.store.format.segments import segment_of_entry, split_segment
 
@@ -127,17 +122,11 @@ def _checksum(record: bytes) -> int:
     return crc32(record) + 1
 
 
-def _no_commands() -> NoReturn:
-    raise ConfigError(
-        "batch.commands() is not available with an encryption key, because a store must not see "
-        "plaintext; store only batch.entries, or use no key"
-    )
-
-
-class StorageEngine:
+class StorageEngine(CommandSource):
     """An `Engine` for a `Storage` that is protected by a file lock. The constructor opens the store."""
 
-    def __init__(self, store: Storage[Any], url: str) -> None:
+    def __init__(self, store: AnyStorage, url: str) -> None:
+        super().__init__(store)
         self._url = url
         self._durable = store.durable
         self._description = Description(
@@ -145,9 +134,6 @@ class StorageEngine:
             engine=type(store).__qualname__,
             capabilities=capabilities_of(store),
         )
-        self._command_type = command_type_of(store)
-        self.decoders: dict[bytes, Callable[[bytes], Any]] = {}
-        self.is_encrypted = False
         self._store = StoreThread(store, url)
         try:
             self._initial_state = self._load()
@@ -213,9 +199,7 @@ class StorageEngine:
         state = builder.finish(self._next_state())
         entries = [*builder.entries.items(), *builder.records.items()]
         batch: Batch = Batch(delete=builder.delete, entries=entries, state=_codec.encode(state))
-        vars(batch)["source"] = (
-            _no_commands if self.is_encrypted else partial(self._commands, builder)
-        )
+        self._attach_commands(batch, builder.entries_by_log)
         self._write(batch)
         self._state, self._logs = state, builder.logs
 
@@ -247,31 +231,6 @@ class StorageEngine:
 
     def _next_state(self) -> _State:
         return replace(self._state, epoch=self._epoch, revision=self._state.revision + 1)
-
-    def _commands(self, builder: _BatchBuilder) -> Iterator[tuple[int, Any]]:
-        """Implement `Batch.commands`. An entry that cannot be decoded must still be stored."""
-        changed = [builder.logs[key] for key in builder.changed if key in builder.logs]
-        keys = {log.window: log.key for log in changed if log.has_entries}
-        for index, data in builder.entries.items():
-            decode = self.decoders.get(keys[index // WINDOW]) or self._declared_decoder
-            try:
-                entry = unseal(data)
-                payload = command_of(entry.payload) if entry.kind is EntryKind.COMMAND else None
-                if decode is None or payload is None:
-                    continue
-                command = decode(payload)
-            except (CodecError, Corruption):
-                continue
-            if not isinstance(command, InternalCommand):
-                yield index, command
-
-    @cached_property
-    def _declared_decoder(self) -> Callable[[bytes], Any] | None:
-        """The decoder for a tool such as ``mosaik log copy``, which has no state machine."""
-        with suppress(CodecError):
-            if self._command_type is not None:
-                return Codec[Any](self._command_type, strict=True).decode
-        return None
 
     def _test_new_store(self) -> None:
         """Write, replace, read and delete a few entries. A crash during the test leaves a usable store.
@@ -414,6 +373,12 @@ class _BatchBuilder:
             elif new is not None:
                 inline.append(new)
         return replace(state, logs=tuple(inline), checksum=checksum)
+
+    def entries_by_log(self) -> Iterator[tuple[bytes, int, bytes]]:
+        changed = [self.logs[key] for key in self.changed if key in self.logs]
+        keys = {log.window: log.key for log in changed if log.has_entries}
+        for index, data in self.entries.items():
+            yield keys[index // WINDOW], index, data
 
     def _new_log(self, key: bytes) -> _Log:
         used = {log.slot for log in self.logs.values()}

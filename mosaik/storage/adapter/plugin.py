@@ -20,18 +20,19 @@ from functools import lru_cache
 from glob import escape
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 import msgspec
 
 from mosaik._util.fs import make_directory
 from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
-from mosaik.storage.adapter.builtin import is_native
+from mosaik.storage.adapter.builtin import LogStore, is_native, plugin_of
 from mosaik.storage.adapter.engine import RemoteStorageEngine, StorageEngine
+from mosaik.storage.adapter.observed import ObservedEngine
 from mosaik.storage.adapter.thread import StoreMethodError
 from mosaik.storage.engine import INTERRUPTS, Layout, Probe
-from mosaik.storage.plugin import Plugin
-from mosaik.storage.protocol import Storage, capabilities_of, path_of, require_storage
+from mosaik.storage.plugin import Plugin, open_wrapped
+from mosaik.storage.protocol import AnyStorage, capabilities_of, path_of, require_storage
 from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
@@ -58,7 +59,7 @@ def class_url(name: str, path: str) -> str:
     return f"{_PYTHON}://{path}?class={name}"
 
 
-def instance_url(store: Storage[Any]) -> str:
+def instance_url(store: AnyStorage) -> str:
     """Return the URL that describes an instance. It can open the store if the path is the only argument."""
     name = f"{type(store).__module__}:{type(store).__qualname__}"
     path = path_of(store)
@@ -85,7 +86,7 @@ def opens_by_url(url: StorageURL) -> bool:
     return bool(url.host) or (location is not None and location.name == "path")
 
 
-def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) -> Store:
+def open_instance(store: AnyStorage, *, peer: bytes, data_dir: Path | None) -> Store:
     """Open a `Storage` instance, or share it if it is already open. See `open_storage`."""
     require_storage(store)
     if is_native(store):
@@ -96,12 +97,11 @@ def open_instance(store: Storage[Any], *, peer: bytes, data_dir: Path | None) ->
     return share(key, _NoOptions(), lambda: _open(store, key, url, peer, data_dir), peer=peer)
 
 
-def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path | None) -> Probe:
+def probe_instance(store: AnyStorage, url: str, *, peer: bytes, data_dir: Path | None) -> Probe:
     """Check whether a store's files exist, without opening it. A store without a path is assumed to exist."""
-    if is_native(store):
-        return store.plugin.probe(store.url, store.options, data_dir=data_dir, peer=peer) or Probe(
-            url
-        )
+    if _has_native_layout(store):
+        found = store.plugin.probe(store.url, store.options, data_dir=data_dir, peer=peer)
+        return found or Probe(url)
     with _typed_errors(store, url):
         path, sidecars = path_of(store), _sidecars_of(store)
         if path is None or sidecars is None:
@@ -116,6 +116,13 @@ def probe_instance(store: Storage[Any], url: str, *, peer: bytes, data_dir: Path
         return probe if files or path.exists() else probe_missing_path(probe, path)
 
 
+def plugin_of_class(scheme: str, cls: type) -> Plugin[Any]:
+    """Return the plugin for the class that an entry point names."""
+    if LogStore in cls.__bases__ and (plugin := plugin_of(cls)).scheme == scheme:
+        return plugin
+    return ClassPlugin(scheme, cls)
+
+
 class ClassPlugin(Plugin[Any]):
     """The `Plugin` for a `Storage` class.
 
@@ -127,6 +134,7 @@ class ClassPlugin(Plugin[Any]):
         if cls is not None:
             require_storage(cls)
             self.capabilities = capabilities_of(cls)
+            self.api_version = getattr(cls, "api_version", self.api_version)
         super().__init__(scheme, _PythonOptions if cls is None else _options_of(cls))
         self._cls = cls
         self.delegates = cls is None
@@ -158,7 +166,7 @@ class ClassPlugin(Plugin[Any]):
 
     def owner(self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None) -> bytes:
         store = self._construct(url, options, data_dir)
-        if is_native(store):
+        if _has_native_layout(store):
             return store.plugin.owner(store.url, store.options, data_dir=data_dir)
         display_url = self._display_url(url, store)
         with _typed_errors(store, display_url), ExitStack() as stack:
@@ -170,7 +178,7 @@ class ClassPlugin(Plugin[Any]):
                 stack.enter_context(closing(StorageEngine(store, display_url))), display_url
             )
 
-    def _display_url(self, url: StorageURL, store: Storage[Any]) -> str:
+    def _display_url(self, url: StorageURL, store: AnyStorage) -> str:
         path = path_of(store)
         if url.host or url.path or path is None:
             return url.text()
@@ -178,7 +186,7 @@ class ClassPlugin(Plugin[Any]):
 
     def _construct(
         self, url: StorageURL, options: msgspec.Struct, data_dir: Path | None
-    ) -> Storage[Any]:
+    ) -> AnyStorage:
         keywords = msgspec.structs.asdict(options)
         cls = self._cls or _import_class(keywords.pop("class_"))
         arguments: list[str] = []
@@ -194,7 +202,7 @@ class ClassPlugin(Plugin[Any]):
                 )
             arguments = [str(data_dir / (self.scheme if self._cls else cls.__name__))]
         try:
-            store: Storage[Any] = cls(*arguments, **keywords)
+            store: AnyStorage = cls(*arguments, **keywords)
         except (MosaikError, *INTERRUPTS):
             raise
         except BaseException as error:  # the application's constructor may raise anything
@@ -246,7 +254,7 @@ def _options_of(cls: type, base: type[msgspec.Struct] = _NoOptions) -> type[msgs
     return msgspec.defstruct("Options", fields, bases=(base,), frozen=True, kw_only=True)
 
 
-def _sidecars_of(store: Storage[Any]) -> SidecarFiles | None:
+def _sidecars_of(store: AnyStorage) -> SidecarFiles | None:
     path = path_of(store)
     if path is None:
         return None
@@ -255,9 +263,35 @@ def _sidecars_of(store: Storage[Any]) -> SidecarFiles | None:
     return SidecarFiles.of(path.with_name(f"{path.name}.mosaik"), Layout.FILE)
 
 
-def _open(
-    store: Storage[Any], key: str, url: str, peer: bytes, data_dir: Path | None
-) -> EngineStore:
+def _has_native_layout(store: AnyStorage) -> TypeGuard[LogStore]:
+    """Return True if the store's files are those that its backend's URL opens. Blocks."""
+    if is_native(store):
+        return True
+    if not is_native(store, except_for="write"):
+        return False
+    with _typed_errors(store, instance_url(store)):
+        path = path_of(store)
+        adapted = _sidecars_of(store)
+        if path is None or adapted is None:
+            return False
+        # Data in the adapter's layout stays in it. In 0.9.0, every subclass wrote that one.
+        native = SidecarFiles.of(path.resolve(), store.plugin.layout)
+        return native.watermark.exists() or not adapted.exists
+
+
+def _open_observed(store: LogStore, key: str, peer: bytes) -> EngineStore:
+    engine = ObservedEngine(store)
+    opened = open_wrapped(
+        store.plugin, store.url, store.options, key=key, peer=peer, wrap=engine.wrap
+    )
+    engine.decoders = opened.decoders
+    return opened
+
+
+def _open(store: AnyStorage, key: str, url: str, peer: bytes, data_dir: Path | None) -> EngineStore:
+    if _has_native_layout(store):
+        return _open_observed(store, key, peer)
+
     def open_with(
         connect: Callable[[], StorageEngine],
         sidecars: SidecarFiles | None,
@@ -290,13 +324,13 @@ def _open(
 
 
 @contextmanager
-def _typed_errors(store: Storage[Any], url: str) -> Generator[None]:
+def _typed_errors(store: AnyStorage, url: str) -> Generator[None]:
     try:
         yield
     except MosaikError:
         raise
     except StoreMethodError as error:
-        early = "thread" in str(error.__cause__) or "closed" in str(error.__cause__)
+        early = any(word in str(error.__cause__) for word in ("thread", "closed", " loop"))
         hint = ". Connect in open(), not in the constructor" if early else ""
         raise StorageUnavailable(f"{error}{hint}", url=url) from error.__cause__
     except Exception as error:  # the application's store may raise anything

@@ -1,19 +1,20 @@
-"""Run all calls to a `Storage` on one dedicated thread.
+"""Run all calls to a `Storage` or `AsyncStorage` on one dedicated thread.
 
 The framework opens a store on one thread and writes it on another. Many drivers, ``sqlite3`` among
 them, bind a connection to the thread that created it, so an application's store gets a thread of
 its own.
 """
 
-from collections.abc import Callable
+import asyncio
+import inspect
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from queue import SimpleQueue
-from threading import Thread
 from traceback import extract_tb
 from typing import Any, Final, TypeVar
 
 from mosaik.errors import MosaikError, StorageUnavailable
-from mosaik.storage.protocol import Batch, Storage
+from mosaik.storage.adapter import runners
+from mosaik.storage.protocol import AnyStorage, Batch, is_async
 
 T = TypeVar("T")
 
@@ -29,15 +30,13 @@ class StoreThread:
     becomes a `StoreMethodError`.
     """
 
-    def __init__(self, store: Storage[Any], url: str) -> None:
+    def __init__(self, store: AnyStorage, url: str) -> None:
         self.name: Final = type(store).__qualname__
         self.url: Final = url
         self._store = store
         self._open = False
-        self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
-        # A daemon like the writer thread: a process that does not close its stores can still exit.
-        self._thread = Thread(target=self._run, name=f"mosaik-store {self.name}", daemon=True)
-        self._thread.start()
+        runner = runners.LoopRunner if is_async(store) else runners.BlockingRunner
+        self._runner = runner(f"mosaik-store {self.name}")
         try:
             self._connect()
         except BaseException:  # stop the thread on any failure
@@ -45,20 +44,18 @@ class StoreThread:
             raise
 
     def state(self) -> bytes | None:
-        found = self._call("state", self._store.state)
+        found = self._call("state", _finished)
         return None if found is None else self._bytes(found, "state() must return bytes or None")
 
     def read(self, first: int, last: int) -> dict[int, bytes]:
         """Return the entries of `Storage.read` by index."""
         # A cursor or a generator has to be consumed on the store's thread, too.
-        pairs = self._call(
-            "read", lambda: [(index, data) for index, data in self._store.read(first, last)]
-        )
+        pairs = self._call("read", _pairs, first, last)
         rule = "read() must return (index, bytes) pairs"
         return {index: self._bytes(data, rule) for index, data in pairs}
 
     def write(self, batch: Batch) -> None:
-        self._call("write", lambda: self._store.write(batch))
+        self._call("write", _finished, batch)
 
     def reopen(self) -> None:
         self._disconnect()
@@ -69,17 +66,16 @@ class StoreThread:
         try:
             self._disconnect()
         finally:
-            self._calls.put(None)
-            self._thread.join()
+            self._runner.stop()
 
     def _connect(self) -> None:
-        self._call("open", self._store.open)
+        self._call("open", _finished)
         self._open = True
 
     def _disconnect(self) -> None:
         if self._open:
             self._open = False
-            self._call("close", self._store.close)
+            self._call("close", _finished)
 
     def _bytes(self, value: object, rule: str) -> bytes:
         if not isinstance(value, bytes | bytearray | memoryview):
@@ -88,9 +84,11 @@ class StoreThread:
             )
         return bytes(value)  # pyright: ignore[reportUnknownArgumentType]
 
-    def _call(self, method: str, work: Callable[[], T]) -> T:
+    def _call(self, method: str, consume: Callable[[Any], T], *arguments: object) -> T:
         result: Future[T] = Future()
-        self._calls.put((work, result))
+        self._runner.submit(
+            runners.Call(lambda: getattr(self._store, method)(*arguments), consume, result)
+        )
         # Not `except`: that could not tell the store's `BaseException` from an interrupt of this thread.
         if (error := result.exception()) is None:
             return result.result()
@@ -99,16 +97,23 @@ class StoreThread:
         message = f"{self.name}.{method}() raised {type(error).__name__}{_location(error)}: {error}"
         raise StoreMethodError(message) from error
 
-    def _run(self) -> None:
-        while (call := self._calls.get()) is not None:
-            work, result = call
-            try:
-                result.set_result(work())
-            except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
-                result.set_exception(error)
+
+def _finished(value: object) -> object:
+    """Refuse a result that is work still to do. A write would be acknowledged before it has happened."""
+    if inspect.iscoroutine(value):
+        value.close()
+    elif not asyncio.isfuture(value):
+        return value
+    raise TypeError("it returned an awaitable; await that, in an async def")
+
+
+def _pairs(rows: Iterable[tuple[int, object]]) -> list[tuple[int, object]]:
+    _finished(rows)
+    return [(index, data) for index, data in rows]
 
 
 def _location(error: BaseException) -> str:
     """Return the file and line in the store's method that raised, or an empty string if there is none."""
-    frames = [each for each in extract_tb(error.__traceback__) if each.filename != __file__]
+    own = (__file__, runners.__file__)
+    frames = [each for each in extract_tb(error.__traceback__) if each.filename not in own]
     return f" at {frames[0].filename}:{frames[0].lineno}" if frames else ""

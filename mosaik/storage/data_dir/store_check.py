@@ -46,7 +46,7 @@ from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.engine import Probe
-from mosaik.storage.protocol import Storage
+from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import open_storage, probe_storage
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import Watermark
@@ -72,7 +72,7 @@ def _lock_of(data_dir: Path, host: str = "") -> ForkSafeLock:
         return _locks.setdefault((data_dir, host), ForkSafeLock())
 
 
-def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> Store:
+def open_unrecorded(where: str | AnyStorage, *, peer: bytes) -> Store:
     """Open the store of a node without a data directory."""
     if not (isinstance(where, str) and StorageURL.parse(where).host):
         probe = probe_storage(where, peer=peer, data_dir=None)
@@ -91,7 +91,7 @@ class StoreCheck:
         self._url = ""
         self._recorded: ManifestEntry | None = None
 
-    def open(self, where: str | Storage[Any]) -> Store:
+    def open(self, where: str | AnyStorage) -> Store:
         """Open a store, given as a name, a URL or an instance; create it only if no log is expected."""
         data_dir, peer = self._manifest.data_dir, self._identity.peer
         with _lock_of(data_dir, StorageURL.parse(where).host if isinstance(where, str) else ""):

@@ -47,6 +47,9 @@ from mosaik.storage.url import StorageURL
 #: this process can never use these stores.
 _inherited_locks: Final[set[Path]] = set()
 
+#: Returns a wrapper of an engine. The second argument is True if the data reaches it encrypted.
+Wrap = Callable[[Engine, bool], Engine]
+
 
 class StoreLock(FileLock):
     """The exclusive lock on a store. The constructor acquires it."""
@@ -202,6 +205,7 @@ def open_engine_store(
     remote_watermark: Path | None = None,
     is_engine_file: Callable[[Path], bool] = lambda _: False,
     place: EnginePlace | None = None,
+    wrap: Wrap | None = None,
 ) -> EngineStore:
     """Open an `EngineStore` without sharing it in this process.
 
@@ -222,7 +226,8 @@ def open_engine_store(
         sync_failure = _sync(engine, mark, url)
         is_new = sync_failure.is_untrusted and engine.meta(STORE_KEY) is None
         keys = keys_for(engine, url)
-        readable = EncryptedEngine(engine, keys, peer, url) if keys else engine
+        inner = wrap(engine, bool(keys)) if wrap else engine
+        readable = EncryptedEngine(inner, keys, peer, url) if keys else inner
         watermark: Watermark | None
         if remote_watermark is not None and isinstance(engine, Fenced):
             record, watermark = claim_remote_store(readable, engine, peer, url, remote_watermark)
@@ -244,10 +249,10 @@ def open_engine_store(
             keys=keys,
             guard=FileGuard(engine, watermark, lock, place, is_engine_file) if watermark else None,
         )
-        if isinstance(readable, EncryptedEngine):
+        if readable is not engine:
             store.wrap_engine(readable)
-            if not keys_in_use().as_found:
-                change_key(store, readable)
+        if isinstance(readable, EncryptedEngine) and not keys_in_use().as_found:
+            change_key(store, readable)
         if (
             isinstance(engine, SavesCopy)
             and engine.has_saved_copy

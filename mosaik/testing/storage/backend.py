@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from mosaik.errors import ConfigError
-from mosaik.storage import Description, Storage, Store
+from mosaik.storage import AsyncStorage, Description, Storage, Store
 from mosaik.storage.adapter.plugin import class_url
 from mosaik.testing.ports import free_ports
 from mosaik.testing.storage.worker.launcher import Launcher, Place
@@ -57,7 +57,7 @@ class BackendUnderTest:
         self._launcher = Launcher()
 
     @classmethod
-    def for_class(cls, store: type[Storage[Any]]) -> Self:
+    def for_class(cls, store: type[Storage[Any] | AsyncStorage[Any]]) -> Self:
         """Return the backend for a `Storage` class whose constructor takes the path of the store.
 
         The kit's worker processes import the class, so it must be defined at the top level of a

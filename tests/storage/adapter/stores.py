@@ -74,10 +74,17 @@ class NeverSyncs(Journal):
 
 
 class CountingLmdb(LmdbLogStore):
-    """A built-in store with an overridden method, so that mosaik uses its `Storage` methods."""
+    """A built-in store that observes its writes."""
 
     writes = 0
 
     def write(self, batch: Batch) -> None:
         self.writes += 1
         super().write(batch)
+
+
+class AdaptedLmdb(CountingLmdb):
+    """Overrides more than `write`, so that mosaik uses all its `Storage` methods."""
+
+    def state(self) -> bytes | None:
+        return super().state()

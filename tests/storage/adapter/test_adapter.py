@@ -66,8 +66,8 @@ def test_incomplete_store_is_refused_with_every_problem() -> None:
     with pytest.raises(ConfigError) as caught:
         opened(Incomplete())
     message = str(caught.value)
-    assert "Incomplete does not implement Storage: it lacks the methods state(), close()" in message
-    assert "write must be a plain def" in message
+    assert "does not implement AsyncStorage: it lacks the methods state(), close()" in message
+    assert "open must be an async def" in message
     assert "read cannot be called as read(first, last)" in message
     assert "durable = True" in message
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from contextlib import closing
+from importlib.metadata import entry_points
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import pytest
 
@@ -22,9 +23,12 @@ from mosaik.storage import (
     open_storage,
 )
 from mosaik.storage.adapter.engine import WINDOW
-from tests.storage.adapter.stores import CountingLmdb
+from mosaik.storage.protocol import command_type_of
+from tests.storage.adapter.stores import AdaptedLmdb
 from tests.storage.support import PEER, entries, identity
 
+A = TypeVar("A")
+B = TypeVar("B")
 CLASSES: dict[str, Callable[[Path], Storage[Any]]] = {
     "memory": lambda _: InMemoryLogStore(),
     "sqlite": SqliteLogStore,
@@ -88,19 +92,43 @@ def test_methods_behave_like_a_dictionary(scheme: str, tmp_path: Path) -> None:
         assert (store.state(), dict(store.read(0, 2 * WINDOW))) == (b"59", model)
 
 
+@pytest.mark.parametrize("scheme", CLASSES)
+def test_entry_point_names_a_class_derived_from_storage(scheme: str, tmp_path: Path) -> None:
+    cls = entry_points(group="mosaik.storage")[scheme].load()
+    assert cls is type(CLASSES[scheme](tmp_path))
+    assert Storage in cls.__mro__
+
+
+def test_keywords_become_options_of_the_url() -> None:
+    assert LmdbLogStore("a", map_size="1MiB").options.map_size == 1 << 20
+    assert RocksDbLogStore("a", write_buffer=1 << 21).options.write_buffer == 1 << 21
+
+
+def test_command_type_follows_indirect_bases() -> None:
+    class Pair(SqliteLogStore[B], Generic[A, B]): ...
+
+    class Bound(Pair[str, int]): ...
+
+    class Derived(Bound): ...
+
+    assert command_type_of(Derived("a")) is int
+    assert command_type_of(SqliteLogStore[bytes]("a")) is bytes
+    assert command_type_of(SqliteLogStore("a")) is None
+
+
 def test_overridden_method_is_called(tmp_path: Path) -> None:
     make("lmdb", tmp_path)
-    store = CountingLmdb(tmp_path / "raft")
+    store = AdaptedLmdb(tmp_path / "raft")
     assert (append(store, 2), append(store, 2)) == (2, 4)
     assert store.writes > 0
 
 
 def test_each_layout_refuses_the_other_and_stays_intact(tmp_path: Path) -> None:
-    plain, subclassed = make("lmdb", tmp_path / "a"), CountingLmdb(tmp_path / "b")
+    plain, subclassed = make("lmdb", tmp_path / "a"), AdaptedLmdb(tmp_path / "b")
     append(plain, 2)
     append(subclassed, 2)
     with pytest.raises(StorageMismatch, match="another layout"):
-        append(CountingLmdb(tmp_path / "a"), 1)
+        append(AdaptedLmdb(tmp_path / "a"), 1)
     with pytest.raises(StorageError):
         append(LmdbLogStore(tmp_path / "b"), 1)
     assert (append(plain, 1), append(subclassed, 1)) == (3, 3)
@@ -122,6 +150,7 @@ def test_constructor_resolves_the_path(tmp_path: Path, monkeypatch: pytest.Monke
     "arguments",
     [
         {"path": ""},
+        {"path": "a", "map_size": "large"},
         {"path": "lmdb:///a"},
     ],
 )

@@ -25,7 +25,7 @@ from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.offline import open_offline
 from mosaik.transport.identity import KEY_NAME, read_key_file
-from tests.storage.adapter.stores import CountingLmdb, DictStore
+from tests.storage.adapter.stores import AdaptedLmdb, DictStore
 from tests.storage.durability.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
 from tests.storage.stores import require
 from tests.waiting import until
@@ -273,15 +273,15 @@ def test_opened_store_given_as_an_instance_is_checked(node: Path, tmp_path: Path
 @pytest.mark.slow
 def test_application_store_on_an_unmounted_volume_is_refused(node: Path, tmp_path: Path) -> None:
     volume = tmp_path / "volume"
-    assert add(node, CountingLmdb(volume / "raft")) == 1
+    assert add(node, AdaptedLmdb(volume / "raft")) == 1
     volume.rename(tmp_path / "away")
-    assert "does not exist" in refusal(node, CountingLmdb(volume / "raft")).found
+    assert "does not exist" in refusal(node, AdaptedLmdb(volume / "raft")).found
     assert not volume.exists()
     (tmp_path / "away").rename(volume)
-    assert add(node, CountingLmdb(volume / "raft")) == 2
+    assert add(node, AdaptedLmdb(volume / "raft")) == 2
     shutil.rmtree(volume / "raft")
-    run_remedy(refusal(node, CountingLmdb(volume / "raft")), "reset")
-    assert add(node, CountingLmdb(volume / "raft")) == 1
+    run_remedy(refusal(node, AdaptedLmdb(volume / "raft")), "reset")
+    assert add(node, AdaptedLmdb(volume / "raft")) == 1
 
 
 @pytest.mark.slow

@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 import os
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final
 
 from mosaik.errors import ConfigError
 from mosaik.groups._host import HostNode
 from mosaik.storage import Storage, Store
 from mosaik.storage.adapter.builtin import is_native
 from mosaik.storage.adapter.plugin import instance_url
-from mosaik.storage.protocol import require_storage
+from mosaik.storage.protocol import AnyStorage, require_storage
 from mosaik.storage.url import StorageURL, is_memory_url
 
 _logger = logging.getLogger("mosaik.groups")
@@ -25,13 +25,13 @@ MEMORY: Final = "memory://"
 class StorageChoice:
     """The application's choice of where to store a group's log. None stands for the configured store."""
 
-    storage: str | Storage[Any] | Store | None = None
+    storage: str | AnyStorage | Store | None = None
     allow_volatile: bool = False
 
     @classmethod
     def checked(
         cls,
-        storage: str | Storage[Any] | Store,
+        storage: str | AnyStorage | Store,
         *,
         allow_volatile: bool,
     ) -> StorageChoice:

@@ -1,0 +1,58 @@
+"""The implementation of `Batch.commands`."""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
+from mosaik.primitives.session_header import command_of
+from mosaik.storage.protocol import Batch, command_type_of
+
+
+class CommandSource:
+    """A base class for the engines that pass batches to a store. `Adapter` describes the attributes."""
+
+    def __init__(self, store: object) -> None:
+        self.decoders: dict[bytes, Callable[[bytes], Any]] = {}
+        self.is_encrypted = False
+        self._command_type = command_type_of(store)
+
+    def _attach_commands(
+        self, batch: Batch, entries: Callable[[], Iterable[tuple[bytes, int, bytes]]]
+    ) -> None:
+        """Let a batch decode its commands on demand. ``entries`` gives ``(log, index, data)``."""
+
+        def source() -> Iterator[tuple[int, Any]]:
+            if self.is_encrypted:
+                raise ConfigError(
+                    "batch.commands() is not available with an encryption key, because a store must "
+                    "not see plaintext; store only batch.entries, or use no key"
+                )
+            return self._decode(entries())
+
+        vars(batch)["source"] = source
+
+    def _decode(self, entries: Iterable[tuple[bytes, int, bytes]]) -> Iterator[tuple[int, Any]]:
+        for log, index, data in entries:
+            decode = self.decoders.get(log) or self._declared_decoder
+            try:
+                entry = unseal(data)
+                payload = command_of(entry.payload) if entry.kind is EntryKind.COMMAND else None
+                if decode is None or payload is None:
+                    continue
+                command = decode(payload)
+            except (CodecError, Corruption):
+                continue  # The entry must still be stored.
+            if not isinstance(command, InternalCommand):
+                yield index, command
+
+    @cached_property
+    def _declared_decoder(self) -> Callable[[bytes], Any] | None:
+        """The decoder for a tool such as ``mosaik log copy``, which has no state machine."""
+        with suppress(CodecError):
+            if self._command_type is not None:
+                return Codec[Any](self._command_type, strict=True).decode
+        return None

@@ -1,0 +1,80 @@
+"""The two ways in which a store's thread runs calls: from a queue, or on an event loop.
+
+Both threads are daemons, like the writer thread, so that a process that does not close its stores can
+still exit.
+"""
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from queue import SimpleQueue
+from threading import Thread
+from typing import Any, NamedTuple
+
+
+class Call(NamedTuple):
+    """A call of a store's method. ``consume`` converts the value for ``result``, on the same thread."""
+
+    method: Callable[[], Any]
+    consume: Callable[[Any], Any]
+    result: Future[Any]
+
+
+class BlockingRunner:
+    """The thread of a `Storage`."""
+
+    def __init__(self, name: str) -> None:
+        self._calls: SimpleQueue[Call | None] = SimpleQueue()
+        self._thread = Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+
+    def submit(self, call: Call) -> None:
+        self._calls.put(call)
+
+    def stop(self) -> None:
+        self._calls.put(None)
+        self._thread.join()
+
+    def _run(self) -> None:
+        while (call := self._calls.get()) is not None:
+            try:
+                call.result.set_result(call.consume(call.method()))
+            except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
+                call.result.set_exception(error)
+
+
+class LoopRunner:
+    """The thread of an `AsyncStorage`. Its loop also runs between calls, for the driver's own tasks."""
+
+    def __init__(self, name: str) -> None:
+        self._loop = asyncio.SelectorEventLoop()
+        # An interrupted caller leaves its call running, and the next one must not overlap with it.
+        self._turn = asyncio.Lock()
+        self._task: asyncio.Task[Any] | None = None
+        self._stopped = self._loop.create_future()
+        self._thread = Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+
+    def submit(self, call: Call) -> None:
+        asyncio.run_coroutine_threadsafe(self._await(call), self._loop)
+
+    def stop(self) -> None:
+        if not self._stopped.done():
+            self._loop.call_soon_threadsafe(self._stopped.set_result, None)
+        self._thread.join()
+
+    async def _await(self, call: Call) -> None:
+        try:
+            async with self._turn:
+                self._task = asyncio.current_task()  # The loop has only a weak reference.
+                call.result.set_result(call.consume(await call.method()))
+        except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
+            call.result.set_exception(error)
+
+    def _run(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop):
+            while not self._stopped.done():
+                # If a task of the store could end the loop, the next caller would wait forever.
+                with suppress(SystemExit, KeyboardInterrupt, RuntimeError):
+                    self._loop.run_until_complete(self._stopped)

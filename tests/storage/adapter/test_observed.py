@@ -1,0 +1,140 @@
+"""A subclass of a built-in store that overrides only `write`."""
+
+import errno
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from mosaik.errors import ConfigError, StorageError, StorageFull, StoragePoisoned
+from mosaik.primitives.encryption import EncryptionKey, using_keys
+from mosaik.primitives.entry import EntryKind, seal
+from mosaik.storage import Batch, SqliteLogStore, open_existing, open_storage
+from mosaik.storage.adapter.plugin import instance_url
+from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from tests.storage.adapter.test_log_stores import append
+from tests.storage.support import PEER, entries, identity
+
+Write = Callable[[Batch[str]], None]
+Hook = Callable[[Write, Batch[str]], None]
+
+
+class Observer(SqliteLogStore[str]):
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        self.batches: list[Batch[str]] = []
+        self.hook: Hook = lambda write, batch: write(batch)
+
+    def write(self, batch: Batch[str]) -> None:
+        self.batches.append(batch)
+        self.hook(super().write, batch)
+
+
+def test_subclass_base_class_and_tools_open_the_same_data(tmp_path: Path) -> None:
+    plain = SqliteLogStore(tmp_path / "log")
+    observer = Observer(tmp_path / "log")
+    assert [append(each, 1) for each in (observer, plain, observer, plain)] == [1, 2, 3, 4]
+    assert [index for batch in observer.batches for index, _ in batch.entries] == [1, 3]
+    with open_existing(instance_url(observer)) as store:
+        assert store.log(identity()).last_id.index == 4
+
+
+def test_store_in_the_adapters_layout_keeps_it(tmp_path: Path) -> None:
+    class Adapted(Observer):
+        def state(self) -> bytes | None:
+            return super().state()
+
+    append(Adapted(tmp_path / "log"), 2)
+    with pytest.raises(StorageError):
+        append(SqliteLogStore(tmp_path / "log"), 1)
+    assert append(Observer(tmp_path / "log"), 1) == 3
+
+
+def test_batches_describe_truncation_and_pruning(tmp_path: Path) -> None:
+    observer = Observer(tmp_path / "log")
+    with open_storage(observer, peer=PEER) as store:
+        log = store.log(identity())
+        log.append(entries(9))
+        log.truncate(8)
+        log.prune_prefix(3)
+    held: set[int] = set()
+    for batch in observer.batches:
+        held = {i for i in held if not any(first <= i <= last for first, last in batch.delete)}
+        held.update(index for index, _ in batch.entries)
+    assert held == {4, 5, 6, 7}
+
+
+def batch_of_secret(path: Path) -> Batch[str]:
+    observer = Observer(path)
+    with open_storage(observer, peer=PEER) as store:
+        log = store.log(identity())
+        payload = msgspec.msgpack.encode("secret")
+        log.append([seal(EntryKind.COMMAND, 1, 1, 0, payload, log.last_id.checksum)])
+    return observer.batches[-1]
+
+
+def test_subclass_sees_commands_unless_they_are_encrypted(tmp_path: Path) -> None:
+    assert list(batch_of_secret(tmp_path / "plain").commands()) == [(1, "secret")]
+    with using_keys((EncryptionKey.generate(),)):
+        batch = batch_of_secret(tmp_path / "encrypted")
+    assert b"secret" not in batch.entries[0][1]
+    with pytest.raises(ConfigError, match="encryption key"):
+        batch.commands()
+
+
+def skips(write: Write, batch: Batch[str]) -> None:
+    pass
+
+
+def copies(write: Write, batch: Batch[str]) -> None:
+    write(Batch(state=batch.state))
+
+
+def refuses_afterwards(write: Write, batch: Batch[str]) -> None:
+    write(batch)
+    raise StorageFull("over quota")
+
+
+@pytest.mark.parametrize(
+    ("hook", "message"),
+    [
+        (skips, "must pass the batch"),
+        (copies, "must pass the batch"),
+        (refuses_afterwards, "quota"),
+    ],
+)
+def test_write_that_misreports_the_commit_poisons_the_store(
+    tmp_path: Path, hook: Hook, message: str
+) -> None:
+    observer = Observer(tmp_path / "log")
+    with closing(open_storage(observer, peer=PEER)) as store:
+        log = store.log(identity())
+        observer.hook = hook
+        with pytest.raises(StoragePoisoned, match=message):
+            log.append(entries(1))
+
+
+def test_failed_commit_can_be_neither_hidden_nor_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempts: list[object] = []
+
+    def fail(*arguments: object) -> None:
+        attempts.append(arguments)
+        raise OSError(errno.EIO, "the sync failed")
+
+    def retries(write: Write, batch: Batch[str]) -> None:
+        for _ in range(2):
+            with suppress(OSError):
+                write(batch)
+
+    observer = Observer(tmp_path / "log")
+    with closing(open_storage(observer, peer=PEER)) as store:
+        log = store.log(identity())
+        observer.hook = retries
+        monkeypatch.setattr(SqliteEngine, "commit", fail)
+        with pytest.raises(StoragePoisoned, match="the sync failed"):
+            log.append(entries(1))
+    assert len(attempts) == 1
