@@ -249,10 +249,12 @@ def command_type_of(store: object) -> Any:
 
 def _command_type(alias: Any) -> Any:
     """Return what a class, or ``Class[...]``, passes to the protocol through its bases."""
-    cls = get_origin(alias) or alias
-    if cls in (Storage, AsyncStorage):
+    cls: Any = get_origin(alias) or alias
+    if any(cls is each for each in (Storage, AsyncStorage)):
         return next(iter(get_args(alias)), None)
-    arguments = dict(zip(getattr(cls, "__parameters__", ()), get_args(alias), strict=False))
+    arguments: dict[Any, Any] = dict(
+        zip(getattr(cls, "__parameters__", ()), get_args(alias), strict=False)
+    )
     for base in vars(cls).get("__orig_bases__", getattr(cls, "__bases__", ())):
         found = _command_type(base)
         if isinstance(found, TypeVar):

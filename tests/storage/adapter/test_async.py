@@ -101,13 +101,15 @@ def test_any_exception_from_write_poisons_the_store(
     with open_storage(journal, peer=PEER) as store:
         log = store.log(identity())
         journal.failure = failure()
-        with pytest.raises(StoragePoisoned, match=failure.__name__):
+        with pytest.raises(StoragePoisoned):
             log.append(entries(1))
+        assert failure.__name__ in str(store.poisoned)
 
 
 def test_write_that_returns_a_coroutine_is_not_acknowledged(journal: AsyncJournal) -> None:
     with open_storage(journal, peer=PEER) as store:
         log = store.log(identity())
         journal.forgets_await = True
-        with pytest.raises(StoragePoisoned, match="returned an awaitable"):
+        with pytest.raises(StoragePoisoned):
             log.append(entries(1))
+        assert "returned an awaitable" in str(store.poisoned)

@@ -56,7 +56,8 @@ def test_batches_describe_truncation_and_pruning(tmp_path: Path) -> None:
     observer = Observer(tmp_path / "log")
     with open_storage(observer, peer=PEER) as store:
         log = store.log(identity())
-        log.append(entries(9))
+        log.append(entries(3))  # Pruning deletes only whole segments.
+        log.append(entries(6, log.last_id))
         log.truncate(8)
         log.prune_prefix(3)
     held: set[int] = set()
@@ -112,8 +113,9 @@ def test_write_that_misreports_the_commit_poisons_the_store(
     with closing(open_storage(observer, peer=PEER)) as store:
         log = store.log(identity())
         observer.hook = hook
-        with pytest.raises(StoragePoisoned, match=message):
+        with pytest.raises(StoragePoisoned):
             log.append(entries(1))
+        assert message in str(store.poisoned)
 
 
 def test_failed_commit_can_be_neither_hidden_nor_retried(
@@ -135,6 +137,7 @@ def test_failed_commit_can_be_neither_hidden_nor_retried(
         log = store.log(identity())
         observer.hook = retries
         monkeypatch.setattr(SqliteEngine, "commit", fail)
-        with pytest.raises(StoragePoisoned, match="the sync failed"):
+        with pytest.raises(StoragePoisoned):
             log.append(entries(1))
+        assert "the sync failed" in str(store.poisoned)
     assert len(attempts) == 1

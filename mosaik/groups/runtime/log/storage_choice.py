@@ -9,7 +9,7 @@ from typing import Final
 
 from mosaik.errors import ConfigError
 from mosaik.groups._host import HostNode
-from mosaik.storage import Storage, Store
+from mosaik.storage import Store
 from mosaik.storage.adapter.builtin import is_native
 from mosaik.storage.adapter.plugin import instance_url
 from mosaik.storage.protocol import AnyStorage, require_storage
@@ -62,7 +62,7 @@ class StorageChoice:
                 )
         if isinstance(storage, str) and not is_memory_url(storage):
             require_durable_identity(node, storage)
-        elif isinstance(storage, Storage) and storage.durable:
+        elif not isinstance(storage, str | Store) and storage.durable:
             require_durable_identity(node, instance_url(storage))
         return replace(self, storage=storage)
 
@@ -78,7 +78,7 @@ class StorageChoice:
     def __repr__(self) -> str:
         if isinstance(self.storage, str):
             return StorageURL.redact(self.storage)
-        if isinstance(self.storage, Storage):
+        if not isinstance(self.storage, Store | None):
             return instance_url(self.storage)
         return type(self.storage).__name__
 
