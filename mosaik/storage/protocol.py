@@ -19,6 +19,7 @@ from typing import (
     Protocol,
     TypeAlias,
     TypeVar,
+    cast,
     get_args,
     get_origin,
     runtime_checkable,
@@ -250,12 +251,13 @@ def command_type_of(store: object) -> Any:
 def _command_type(alias: Any) -> Any:
     """Return what a class, or ``Class[...]``, passes to the protocol through its bases."""
     cls: Any = get_origin(alias) or alias
-    if any(cls is each for each in (Storage, AsyncStorage)):
+    if cls is Storage or cls is AsyncStorage:
         return next(iter(get_args(alias)), None)
     arguments: dict[Any, Any] = dict(
         zip(getattr(cls, "__parameters__", ()), get_args(alias), strict=False)
     )
-    for base in vars(cls).get("__orig_bases__", getattr(cls, "__bases__", ())):
+    members = cast("dict[str, Any]", vars(cls))
+    for base in members.get("__orig_bases__", getattr(cls, "__bases__", ())):
         found = _command_type(base)
         if isinstance(found, TypeVar):
             found = arguments.get(found)

@@ -34,6 +34,6 @@ def test_asyncpg_plugin_installs_and_survives_a_killed_server(tmp_path: Path) ->
             f"--target={site}",
             ".",
         ],
-        ["pytest", f"--basetemp={tmp_path / 'runs'}", "-k", "KILL-04 or survives_crashes"],
+        ["pytest", f"--basetemp={tmp_path / 'runs'}", "-k", "survives_crashes"],
     ):
         subprocess.run([sys.executable, "-m", *arguments], cwd=tmp_path, env=environ, check=True)

@@ -29,10 +29,10 @@ from mosaik.storage.protocol import METHODS, Batch, C_contra, Storage
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.format.metadata import STORE_KEY
 from mosaik.storage.store.open import SidecarFiles, StoreLock
+from mosaik.storage.store.ownership import ADAPTED_PREFIX
 from mosaik.storage.url import StorageURL, read_options
 
-_PREFIX: Final = b"mosaik.storage.Storage\0\0"
-_STATE_KEY: Final = _PREFIX + b"\xff" * 8
+_STATE_KEY: Final = ADAPTED_PREFIX + b"\xff" * 8
 _ALL: Final = 1 << 62
 
 
@@ -207,7 +207,7 @@ def _is_path(path: object) -> bool:
 
 
 def _key(window: int) -> bytes:
-    return _PREFIX + window.to_bytes(8, "big")
+    return ADAPTED_PREFIX + window.to_bytes(8, "big")
 
 
 def _windows(first: int, last: int) -> Iterator[tuple[bytes, int, int]]:

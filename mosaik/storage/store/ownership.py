@@ -11,6 +11,7 @@ import os
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -24,6 +25,9 @@ from mosaik.storage.engine import Change, Engine
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, StoreRecord, store_record
 from mosaik.storage.store.format.watermark import Header, Watermark
+
+#: The start of the log keys under which a built-in store's five `Storage` methods keep their data.
+ADAPTED_PREFIX: Final = b"mosaik.storage.Storage\0\0"
 
 
 def claim(
@@ -60,16 +64,26 @@ def read_owner(engine: Engine, url: str) -> bytes:
     blob = engine.meta(STORE_KEY)
     if blob is not None:
         return store_record.decode(blob, url=url).peer
-    if engine.logs():
-        raise CorruptEntry(0, "the store holds logs, but its own record is gone", url=url)
+    _require_no_logs(engine, url)
     raise StorageUnavailable("there is no store", url=url)
+
+
+def _require_no_logs(engine: Engine, url: str) -> None:
+    keys = engine.logs()
+    if any(key.startswith(ADAPTED_PREFIX) for key in keys):
+        raise StorageMismatch(
+            "a wrapper or a subclass of the store class wrote this store, in another layout; open it "
+            "with that class, or convert it with `mosaik log copy` from python:///PATH?class=MODULE:CLASS",
+            url=url,
+        )
+    if keys:
+        raise CorruptEntry(0, "the store holds logs, but its own record is gone", url=url)
 
 
 def _require_empty(
     engine: Engine, watermark: Watermark | None, path: Path | None, url: str
 ) -> None:
-    if engine.logs():
-        raise CorruptEntry(0, "the store holds logs, but its own record is gone", url=url)
+    _require_no_logs(engine, url)
     if watermark is not None and watermark.has_marks:
         raise CorruptEntry(
             1,

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.errors import ConfigError, StorageError, StorageFull, StoragePoisoned
+from mosaik.errors import ConfigError, StorageFull, StorageMismatch, StoragePoisoned
 from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Batch, SqliteLogStore, open_existing, open_storage
@@ -47,7 +47,7 @@ def test_store_in_the_adapters_layout_keeps_it(tmp_path: Path) -> None:
             return super().state()
 
     append(Adapted(tmp_path / "log"), 2)
-    with pytest.raises(StorageError):
+    with pytest.raises(StorageMismatch, match="another layout"):
         append(SqliteLogStore(tmp_path / "log"), 1)
     assert append(Observer(tmp_path / "log"), 1) == 3
 
