@@ -68,6 +68,7 @@ nav:
           - how-to/use-without-asyncio.md
           - how-to/run-patroni.md
           - how-to/choose-storage.md
+          - how-to/share-a-database.md
           - how-to/issue-credentials.md
           - how-to/require-tickets.md
           - how-to/rotate-the-group-key.md

@@ -1,16 +1,89 @@
-"""Run the migrations on the connection that mosaik passes in. This script never opens one itself."""
+"""Run the migrations, for a node that passes in its connection or for the ``alembic`` command."""
 
 from __future__ import annotations
 
+from configparser import InterpolationError
+from typing import Any
+
 from alembic import context
+from alembic.util import CommandError
+from sqlalchemy import Connection, NullPool, create_engine
 
-from mosaik.storage.backends.sql.schema import metadata, version_table
+from mosaik.errors import MosaikError
+from mosaik.storage import StorageURL, skip_mosaik_tables
+from mosaik.storage.backends.sql.mariadb import mariadb
+from mosaik.storage.backends.sql.postgres import postgresql
+from mosaik.storage.backends.sql.schema import metadata, version_table_name
+from mosaik.storage.server_url import SERVERS, normalize
+from mosaik.storage.url import read_options
 
-connection = context.config.attributes["connection"]
-context.configure(
-    connection=connection,
-    target_metadata=metadata,
-    transactional_ddl=False,
-    version_table=version_table(connection).name,
-)
-context.run_migrations()
+
+def is_own(name: str | None, type_: str, parent_names: object) -> bool:
+    return type_ != "table" or not skip_mosaik_tables(name, type_, parent_names)
+
+
+def configure(dialect: str, **options: Any) -> None:
+    context.configure(
+        target_metadata=metadata,
+        version_table=version_table_name(dialect),
+        include_name=is_own,
+        **options,
+    )
+
+
+def migrate(connection: Connection) -> None:
+    """Migrate within the caller's transaction."""
+    configure(connection.dialect.name, connection=connection, transactional_ddl=False)
+    context.run_migrations()
+
+
+def print_sql(dialect: str, schema: str = "") -> None:
+    configure(dialect, dialect_name=dialect, literal_binds=True)
+    with context.begin_transaction():
+        if schema:
+            quoted = context.get_context().dialect.identifier_preparer.quote(schema)
+            context.execute(f"SET LOCAL search_path = {quoted}")
+        if dialect == "mariadb":
+            context.execute("SET SESSION default_storage_engine = InnoDB")
+        context.run_migrations()
+
+
+def run_on_server(url: StorageURL) -> None:
+    plugin = postgresql if url.scheme == "postgresql" else mariadb
+    options = read_options(url, plugin.options)
+    if context.is_offline_mode():
+        print_sql(url.scheme, url.query.get("schema", ""))
+        return
+    with plugin.migrating(url, options) as connection:
+        migrate(connection)
+
+
+def run_command() -> None:
+    arguments = context.get_x_argument(as_dictionary=True)
+    try:
+        text = arguments.get("url") or context.config.get_main_option("sqlalchemy.url", "")
+    except InterpolationError:  # Its message quotes the password.
+        raise CommandError("write each % of sqlalchemy.url as %%") from None
+    backend = text.partition("://")[0].partition("+")[0]
+    if backend in SERVERS:
+        run_on_server(normalize(StorageURL.parse(text)))
+    elif backend != "sqlite":
+        raise CommandError(
+            "name a PostgreSQL, MariaDB or SQLite database, with sqlalchemy.url in alembic.ini or "
+            "with -x url=URL"
+        )
+    elif context.is_offline_mode():
+        print_sql(backend)
+    else:
+        with create_engine(text, poolclass=NullPool).begin() as connection:
+            connection.exec_driver_sql("BEGIN IMMEDIATE")  # The driver begins none for DDL.
+            migrate(connection)
+
+
+if "connection" in context.config.attributes:
+    migrate(context.config.attributes["connection"])
+else:
+    try:
+        run_command()
+    except MosaikError as error:
+        raise CommandError(str(error)) from error

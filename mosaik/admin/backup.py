@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mosaik.admin.copy import require_finished, warn_if_fenced
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
 from mosaik.errors import ConfigError, CorruptEntry
@@ -57,7 +58,7 @@ def back_up_store(
     With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
     Later entries are omitted even if they were acknowledged.
     """
-    with open_offline(url, data_dir=data_dir) as store:
+    with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as store:
         files = SnapshotFiles(url, data_dir, snapshots, store.shared.keys)
         redacted = store.describe().url
         if salvage:

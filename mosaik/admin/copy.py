@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import (
     ProgressCallback,
     ProgressTracker,
@@ -223,6 +224,7 @@ def copy_store(
     one. The copy is encrypted with the first of the keys in use, unless ``decrypt`` is set.
     """
     keys = () if decrypt else keys_in_use().keys[:1]
+    source = node_store_url(source, data_dir)
     with open_offline(source, data_dir=data_dir) as old, using_keys(keys):
         source_url = old.describe().url
         if data_dir is None and old.shared.header is None:  # It is on a database server.

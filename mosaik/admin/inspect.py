@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 
+from mosaik.admin.node_store import node_store_url
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.ids import short
@@ -107,7 +108,7 @@ def inspect_store(url: str, *, data_dir: Path | None = None) -> StoreReport:
     No entry, term or vote is changed, but the engine may run its own crash recovery.
     """
     try:
-        with open_offline(url, data_dir=data_dir) as store:
+        with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as store:
             return _store_report(store.shared)
     except CorruptEntry as error:
         return StoreReport(url=str(StorageURL.parse(url)), corruption=error.reason)

@@ -13,9 +13,8 @@ from collections.abc import Container
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import msgspec
-
 from mosaik.admin.inspect import select_groups
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.state_machine import StateMachine
@@ -30,12 +29,9 @@ from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log
 from mosaik.storage.store.ownership import is_unused
 from mosaik.storage.store.pool import Store
-from mosaik.storage.url import StorageURL
 
 #: How many of a log's newest entries a new state machine must be able to decode.
 _CHECKED_ENTRIES: Final = 1000
-#: Backends on which several nodes' stores can share one database.
-_SERVER_SCHEMES: Final = ("postgresql", "mariadb")
 
 
 def rebind(
@@ -120,7 +116,7 @@ def rebind_store(
     The log is selected as by `rebind`, but never has one of ``other_keys``, those of the node's other
     groups. The caller should hold the lock of ``data_dir``.
     """
-    location = _node_store_url(url, identity.peer)
+    location = node_store_url(url, data_dir, identity.peer)
     # Open the store twice, because a log that was opened for reading cannot be moved.
     with open_offline(location, data_dir=data_dir) as store:
         files = SnapshotFiles(url, data_dir, snapshots, store.shared.keys)
@@ -158,14 +154,6 @@ def _find_snapshot(
             "snapshot; implement `snapshot` and `restore`, or use a new group key"
         )
     return None
-
-
-def _node_store_url(url: str, peer: bytes) -> StorageURL:
-    """Return the URL of this node's store. On a database server, its name defaults to the peer id."""
-    parsed = StorageURL.parse(url)
-    if parsed.scheme.rpartition("+")[2] not in _SERVER_SCHEMES or parsed.query.get("store"):
-        return parsed
-    return msgspec.structs.replace(parsed, query={**parsed.query, "store": short(peer)})
 
 
 def _require_decodable(

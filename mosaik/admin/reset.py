@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store, select_groups
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, CorruptEntry
@@ -64,6 +65,7 @@ def plan_reset(
     """
     if url is None and data_dir is None:
         raise ConfigError("pass the store's URL or, if the store is gone, only --data-dir")
+    url = url and node_store_url(url, data_dir)
     manifest = Manifest(data_dir.absolute()) if data_dir is not None else None
     entries = manifest.entries() if manifest is not None else []
     files = partial(SnapshotFiles, url, data_dir, snapshots) if url is not None else None

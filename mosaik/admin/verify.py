@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CorruptEntry
@@ -52,7 +53,7 @@ def verify_store(
     """Check all entries and snapshots of a stopped node's logs. Corruption is reported, not raised."""
     redacted = str(StorageURL.parse(url))
     try:
-        with open_offline(url, data_dir=data_dir) as opened:
+        with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as opened:
             store = opened.shared
             files = SnapshotFiles(url, data_dir, snapshots, store.keys)
             logs = [

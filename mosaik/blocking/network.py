@@ -28,6 +28,7 @@ from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, ma
 from mosaik.machines.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.storage.protocol import Storage
+from mosaik.storage.server_url import SQLAlchemyEngine
 from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport import Identity
@@ -171,7 +172,7 @@ class MachineStage(_Stage[builder.MachineStage[C, Q, R]], Generic[C, Q, R]):
     """The builder stage after `KeyStage.with_state_machine`."""
 
     def with_log_storage(
-        self, storage: str | Storage[C] | Store, *, allow_volatile: bool = False
+        self, storage: str | Storage[C] | Store | SQLAlchemyEngine, *, allow_volatile: bool = False
     ) -> StorageStage[C, Q, R]:
         """Set where this node stores the group's log."""
         return StorageStage(unwrap(self).with_log_storage(storage, allow_volatile=allow_volatile))

@@ -13,6 +13,7 @@ from mosaik.groups.runtime.state import FENCED
 from mosaik.network import Network
 from mosaik.primitives.ids import Digest
 from mosaik.storage.protocol import Storage
+from mosaik.storage.server_url import SQLAlchemyEngine
 from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator
 
@@ -28,8 +29,8 @@ class OpenOptions(TypedDict, total=False):
 
     Attributes:
         key: The secret that admits a node. Required. One key can serve many collections.
-        storage: Where this node keeps the log: a backend name, a URL, a `Storage` or a `Store`.
-            Default: the node's configured store.
+        storage: Where this node keeps the log: a backend name, a URL, a `Storage`, a `Store` or an
+            SQLAlchemy ``Engine``. Default: the node's configured store.
         consensus: The consensus parameters. Default: those of the node's configuration.
         snapshots: When this node takes snapshots, or None for never. Default: the node's
             ``[snapshots]`` settings.
@@ -38,7 +39,7 @@ class OpenOptions(TypedDict, total=False):
     """
 
     key: Required[GroupKey]
-    storage: str | Storage[Any] | Store
+    storage: str | Storage[Any] | Store | SQLAlchemyEngine
     consensus: ConsensusConfig
     snapshots: SnapshotPolicy | None
     tickets: Sequence[TicketValidator]

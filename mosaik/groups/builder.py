@@ -31,6 +31,7 @@ from mosaik.machines.state_machine import StateMachine
 from mosaik.machines.values.classes import require_storable
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.storage.protocol import Storage
+from mosaik.storage.server_url import SQLAlchemyEngine
 from mosaik.storage.store.pool import Store
 from mosaik.tickets.validator import TicketValidator, check_validator, signature_of
 
@@ -240,7 +241,7 @@ class MachineStage(_Joinable[C, Q, R]):
 
     def with_log_storage(
         self,
-        storage: str | Storage[C] | Store,
+        storage: str | Storage[C] | Store | SQLAlchemyEngine,
         *,
         allow_volatile: bool = False,
     ) -> StorageStage[C, Q, R]:
@@ -250,7 +251,8 @@ class MachineStage(_Joinable[C, Q, R]):
             storage: A backend name such as ``"lmdb"`` (stored in the node's data directory), a
                 storage URL, a `Storage` such as ``LmdbLogStore(path)`` or your own, or an open
                 `Store`. The group opens and closes a `Storage`, and several
-                groups of one node may share an instance.
+                groups of one node may share an instance. From an SQLAlchemy ``Engine``, mosaik
+                takes one connection, and it never disposes of the engine.
             allow_volatile: Accept a store that loses its data when the process dies. The memory
                 backend does not need this flag.
 

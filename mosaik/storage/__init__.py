@@ -15,6 +15,7 @@ calls off the event loop.
 guarantees.
 """
 
+from mosaik.storage.autogenerate import skip_mosaik_tables
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
 from mosaik.storage.log_stores import (
@@ -64,4 +65,5 @@ __all__ = [
     "list_backends",
     "open_existing",
     "open_storage",
+    "skip_mosaik_tables",
 ]

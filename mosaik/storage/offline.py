@@ -12,7 +12,7 @@ from pwd import getpwuid
 from shlex import quote
 
 from mosaik.errors import StorageUnavailable
-from mosaik.storage.registry import examine_storage, load_plugin, open_existing
+from mosaik.storage.registry import examine_storage, load_plugin, normal_url, open_existing
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL
 
@@ -36,7 +36,7 @@ def require_file_owner(
     Engines create files whenever they open a store, even only to read it. The node's user may be
     unable to read files that root created, and the node's next start would fail.
     """
-    url = StorageURL.parse(where) if isinstance(where, str) else where
+    url = normal_url(where)
     if os.geteuid() != 0 or url.host:
         return
     path = Path(url.path)

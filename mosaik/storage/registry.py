@@ -29,6 +29,7 @@ from mosaik.storage.backends.user.plugin import (
 from mosaik.storage.engine import Probe
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import Storage
+from mosaik.storage.server_url import SERVERS, normalize
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, read_options
 
@@ -168,7 +169,7 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
     ``switched+lmdb:///path`` names a wrapper and the store that it wraps. The wrapper receives the URL
     and the options of that store.
     """
-    url = StorageURL.parse(where) if isinstance(where, str) else where
+    url = normal_url(where)
     scheme, plus, wrapped = url.scheme.partition("+")
     plugin = load_plugin(scheme)
     if not plugin.wraps:
@@ -185,6 +186,19 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
     inner = msgspec.structs.replace(url, scheme=wrapped)
     _, _, options = _resolve(inner)
     return plugin, inner, options
+
+
+def normal_url(where: str | StorageURL) -> StorageURL:
+    """Parse a URL, and give that of a built-in server backend its normal spelling."""
+    url = StorageURL.parse(where) if isinstance(where, str) else where
+    scheme, _, wrapped = url.scheme.partition("+")
+    # A package that registers a name such as "postgres" keeps its stores.
+    if scheme in SERVERS and (SERVERS[scheme] == scheme or not _registered(scheme)):
+        return normalize(url)
+    if not wrapped:
+        return url
+    inner = normal_url(msgspec.structs.replace(url, scheme=wrapped))
+    return msgspec.structs.replace(inner, scheme=f"{scheme}+{inner.scheme}")
 
 
 def load_plugin(scheme: str) -> Plugin[Any]:

@@ -34,6 +34,10 @@ _UNITS: Final[Mapping[str, int]] = {
 }
 _SECONDS: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|min)?")
 _SECOND_UNITS: Final[Mapping[str, float]] = {"ms": 0.001, "s": 1.0, "min": 60.0}
+#: One address in a list of hosts.
+HOST_AND_PORT: Final = re.compile(r"(\[[^\[\]]+\]|[^:\[\]]*)(?::([0-9]{1,5}))?")
+_HOST_LIST: Final = re.compile(r"([^/?#]*@)?([^/?#@,]*,[^/?#@]*)([/?].*)?")
+_PASSWORD_OPTION: Final = re.compile(r"passw|pwd|secret", re.IGNORECASE)
 #: The maximum length of a URL, in characters.
 _MAX_LENGTH: Final = 8192
 
@@ -78,7 +82,8 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         path: The absolute path, percent-decoded. Empty if the URL has none.
         user: The user name for a server, or empty.
         password: The password for a server, or empty.
-        host: The server's host, or empty for a local store.
+        host: The server's host, or empty for a local store. Several hosts are kept as they were
+            written, with their ports: ``a:5432,b:5433``.
         port: The server's port, or 0.
         query: The options by name, as text.
     """
@@ -118,6 +123,12 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
                 f"{quoted} is neither a backend's name (such as lmdb) nor a URL of the form "
                 f"scheme:///absolute/path?option=value; a scheme has small letters, digits and +.- only"
             )
+        hosts = ""
+        if listed := _HOST_LIST.fullmatch(rest):  # urlsplit knows only one host.
+            hosts = listed[2]
+            rest = f"{listed[1] or ''}hosts{listed[3] or ''}"
+            if not all(map(HOST_AND_PORT.fullmatch, hosts.split(","))):
+                raise _malformed(name, text)
         try:
             parts = urlsplit(f"//{rest}", allow_fragments=False)
             port = parts.port or 0
@@ -127,19 +138,20 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         # An unescaped "#" or "/" in a password ends the host part early.
         if parts.path.startswith("#") or (parts.netloc and "@" in parts.path + parts.query):
             raise _malformed(name, text)
-        names = [key for key, _ in pairs]
-        for key in names:
-            if names.count(key) > 1:
+        query: dict[str, str] = {}
+        for key, value in pairs:
+            if key in query and key != "host":  # SQLAlchemy repeats it for several hosts.
                 raise ConfigError(f"option {key!r} occurs more than once in the URL of {name!r}")
+            query[key] = f"{query[key]},{value}" if key in query else value
         path = unquote(parts.path)
         return cls(
             scheme=name,
             path="" if path == "/" else path,
             user=unquote(parts.username or ""),
             password=unquote(parts.password or ""),
-            host=parts.hostname or "",
+            host=hosts or parts.hostname or "",
             port=port,
-            query=dict(pairs),
+            query=query,
         )
 
     @classmethod
@@ -181,7 +193,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         """
         secret = quote(self.password, safe="") if password else "***"
         credentials = quote(self.user, safe="") + (f":{secret}" if self.password else "")
-        host = f"[{self.host}]" if ":" in self.host else self.host
+        host = f"[{self.host}]" if ":" in self.host and "," not in self.host else self.host
         where = (
             (f"{credentials}@" if credentials else "")
             + host
@@ -190,7 +202,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         if not (where or self.path or self.query):
             return self.scheme
         options = "&".join(
-            f"{quote(key, safe='')}={quote(value if password else _masked(value), safe='/:*')}"
+            f"{quote(key, safe='')}={quote(value if password else mask_option(key, value), safe='/:*')}"
             for key, value in self.query.items()
         )
         return f"{self.scheme}://{where}{quote(self.path)}" + (f"?{options}" if options else "")
@@ -202,7 +214,10 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         return f"StorageURL({self.text()!r})"
 
 
-def _masked(option: str) -> str:
+def mask_option(name: str, option: str) -> str:
+    """Return an option's value with any password hidden."""
+    if _PASSWORD_OPTION.search(name):
+        return "***"
     return StorageURL.redact(option) if "@" in option or "://" in option else option
 
 

@@ -61,6 +61,14 @@ def subject(request: pytest.FixtureRequest) -> Iterator[ServerUnderTest]:
 
 
 @pytest.fixture
+def fresh(subject: ServerUnderTest) -> Iterator[ServerUnderTest]:
+    """Provide an empty schema or database on that server."""
+    made = type(subject)(subject.kind, subject.origin)
+    yield made
+    made.close()
+
+
+@pytest.fixture
 def url(subject: ServerUnderTest, tmp_path: Path) -> str:
     """Provide the URL of a store on that server for this test alone."""
     return subject.url(tmp_path)

@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from mosaik.admin.inspect import select_groups
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.verify import PrunedRange, dump_log
 from mosaik.cli.options import data_dir_option, encryption_option, group_option, json_option
 from mosaik.cli.output import printable
@@ -53,7 +54,7 @@ def dump(
     Exits with status 1 if an entry is corrupt.
     """
     intact = True
-    with open_offline(url, data_dir=data_dir) as store:
+    with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as store:
         groups = list_groups(store.shared)
         for group_id in select_groups(groups, group):
             prefix = f"{short(group_id)}  " if len(groups) > 1 else ""

@@ -88,6 +88,7 @@ from mosaik.primitives.membership import Role
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.transient import is_transient
+from mosaik.storage.url import StorageURL
 
 log = logging.getLogger("mosaik.groups")
 
@@ -415,7 +416,7 @@ class RunningGroup:
                 self.policy,
                 log_url=opened.describe().url,
                 volatile=opened.volatile,
-                owner=opened.store if isinstance(chosen, str) else chosen,
+                owner=opened.store if isinstance(chosen, str | StorageURL) else chosen,
                 data_dir=self.node.data_dir,
                 is_remote=opened.store.is_remote and self.machine.supports_snapshots,
             )

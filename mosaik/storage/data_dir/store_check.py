@@ -47,7 +47,7 @@ from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.engine import Probe
 from mosaik.storage.protocol import Storage
-from mosaik.storage.registry import open_storage, probe_storage
+from mosaik.storage.registry import normal_url, open_storage, probe_storage
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.log import GroupLog, LogHost
@@ -72,9 +72,13 @@ def _lock_of(data_dir: Path, host: str = "") -> ForkSafeLock:
         return _locks.setdefault((data_dir, host), ForkSafeLock())
 
 
-def open_unrecorded(where: str | Storage[Any], *, peer: bytes) -> Store:
+def _host(where: object) -> str:
+    return normal_url(where).host if isinstance(where, str | StorageURL) else ""
+
+
+def open_unrecorded(where: str | StorageURL | Storage[Any], *, peer: bytes) -> Store:
     """Open the store of a node without a data directory."""
-    if not (isinstance(where, str) and StorageURL.parse(where).host):
+    if not _host(where):
         probe = probe_storage(where, peer=peer, data_dir=None)
         if probe is not None and probe.dangling:
             raise _dangling(probe)
@@ -91,10 +95,10 @@ class StoreCheck:
         self._url = ""
         self._recorded: ManifestEntry | None = None
 
-    def open(self, where: str | Storage[Any]) -> Store:
+    def open(self, where: str | StorageURL | Storage[Any]) -> Store:
         """Open a store, given as a name, a URL or an instance; create it only if no log is expected."""
         data_dir, peer = self._manifest.data_dir, self._identity.peer
-        with _lock_of(data_dir, StorageURL.parse(where).host if isinstance(where, str) else ""):
+        with _lock_of(data_dir, _host(where)):
             self._probe = probe = probe_storage(where, peer=peer, data_dir=data_dir)
             self._url = without_secrets(probe.url if probe else str(where))
             if probe is not None and probe.missing:

@@ -18,6 +18,7 @@ from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.store import EngineStore
+from mosaik.storage.url import mask_option
 
 C = TypeVar("C")
 
@@ -118,7 +119,8 @@ def _is_unusable(store: EngineStore) -> bool:
 def _differences(old: msgspec.Struct, new: msgspec.Struct) -> str:
     before, after = msgspec.structs.asdict(old), msgspec.structs.asdict(new)
     return ", ".join(
-        f"{name}={before.get(name)} there and {name}={value} here"
+        f"{name}={mask_option(name, str(before.get(name)))} there and "
+        f"{name}={mask_option(name, str(value))} here"
         for name, value in after.items()
         if before.get(name) != value
     )

@@ -18,7 +18,7 @@ from mosaik.testing.storage.worker.launcher import Launcher, Place
 #: The peer id with which the kit opens stores.
 PEER = b"k" * 32
 #: Matches the password in a URL.
-_PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*@")
+_PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*(?=@)|([?&][\w-]*password=)[^&]*")
 
 
 class BackendUnderTest:
@@ -87,7 +87,7 @@ class BackendUnderTest:
     @property
     def redacted_template(self) -> str:
         """The URL template with any password masked."""
-        return _PASSWORD.sub(r"\1***@", self.template)
+        return _PASSWORD.sub(r"\1\2***", self.template)
 
     def open(self, directory: Path, *, peer: bytes = PEER) -> Store:
         """Open the store for a directory, creating it if necessary.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from mosaik.errors import ConfigError
 from mosaik.groups._host import HostNode
@@ -13,6 +13,7 @@ from mosaik.storage import Storage, Store
 from mosaik.storage.backends.user.builtin import is_native
 from mosaik.storage.backends.user.plugin import instance_url
 from mosaik.storage.protocol import require_storage
+from mosaik.storage.server_url import SQLAlchemyEngine, engine_url
 from mosaik.storage.url import StorageURL, is_memory_url
 
 _logger = logging.getLogger("mosaik.groups")
@@ -25,13 +26,13 @@ MEMORY: Final = "memory://"
 class StorageChoice:
     """The application's choice of where to store a group's log. None stands for the configured store."""
 
-    storage: str | Storage[Any] | Store | None = None
+    storage: str | StorageURL | Storage[Any] | Store | None = None
     allow_volatile: bool = False
 
     @classmethod
     def checked(
         cls,
-        storage: str | Storage[Any] | Store,
+        storage: str | Storage[Any] | Store | SQLAlchemyEngine,
         *,
         allow_volatile: bool,
     ) -> StorageChoice:
@@ -42,6 +43,9 @@ class StorageChoice:
                     "with_log_storage got an empty name; name a backend, or omit the call"
                 )
             return cls(storage, allow_volatile=allow_volatile)
+        if (url := engine_url(storage)) is not None:
+            return cls(url, allow_volatile=allow_volatile)
+        storage = cast("Storage[Any]", storage)
         _require_instance(storage)
         require_storage(storage)
         if is_native(storage):
@@ -60,8 +64,8 @@ class StorageChoice:
                     'store it in %s, or to "memory" to silence this warning',
                     node.data_dir,
                 )
-        if isinstance(storage, str) and not is_memory_url(storage):
-            require_durable_identity(node, storage)
+        if isinstance(storage, str | StorageURL) and not is_memory_url(str(storage)):
+            require_durable_identity(node, str(storage))
         elif isinstance(storage, Storage) and storage.durable:
             require_durable_identity(node, instance_url(storage))
         return replace(self, storage=storage)
@@ -73,11 +77,11 @@ class StorageChoice:
 
     def same_as(self, other: StorageChoice) -> bool:
         mine, theirs = self.storage, other.storage
-        return mine is theirs or (isinstance(mine, str) and mine == theirs)
+        return mine is theirs or (isinstance(mine, str | StorageURL) and mine == theirs)
 
     def __repr__(self) -> str:
-        if isinstance(self.storage, str):
-            return StorageURL.redact(self.storage)
+        if isinstance(self.storage, str | StorageURL):
+            return StorageURL.redact(str(self.storage))
         if isinstance(self.storage, Storage):
             return instance_url(self.storage)
         return type(self.storage).__name__

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -99,21 +99,26 @@ class Dialect(Protocol):
         ...
 
 
-def create_engine(driver: str, url: StorageURL, arguments: dict[str, Any]) -> Engine:
+def connect_through(engine: Engine) -> Any:
+    """Return a new driver connection, made with the arguments and event hooks of an application's engine.
+
+    It comes from an empty copy of the engine's pool. The pool itself may be exhausted, its connections
+    may be shared with a forked child, and it must never get a session that holds a store's lock.
+    """
+    pooled = engine.pool.recreate().connect()
+    driver: Any = pooled.driver_connection
+    pooled.detach()
+    driver.commit()  # A hook may have begun a transaction.
+    return driver
+
+
+def create_engine(driver: str, connect: Callable[[], object]) -> Engine:
     """Return an SQLAlchemy engine with one connection in autocommit mode, which is not open yet."""
     import sqlalchemy
 
-    address = sqlalchemy.URL.create(
-        driver,
-        username=url.user or None,
-        password=url.password or None,
-        host=url.host or None,
-        port=url.port or None,
-        database=url.path.strip("/"),
-    )
     return sqlalchemy.create_engine(
-        address,
-        connect_args=arguments,
+        f"{driver}://",
+        creator=connect,
         poolclass=sqlalchemy.StaticPool,
         isolation_level="AUTOCOMMIT",
         hide_parameters=True,  # errors are logged, and must not include application data

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import re
+import ssl
 from collections.abc import Mapping
 from hashlib import blake2s
-from typing import TYPE_CHECKING, Any, Final
+from importlib import import_module
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
-from mosaik.errors import StorageUnavailable
+import msgspec
+
+from mosaik.errors import ConfigError, StorageUnavailable
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.storage.backends.sql.dialect import (
     LockHolder,
     ServerOptions,
     ServerSettings,
+    connect_through,
     create_engine,
 )
 from mosaik.storage.backends.sql.server import ServerPlugin
 from mosaik.storage.engine import SEGMENT_SIZE
+from mosaik.storage.server_url import EngineURL, hosts_of
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
@@ -62,11 +68,28 @@ class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
             ``[client]`` section.
         ssl_ca: A file of CA certificates. If set, the connection is encrypted and the server's
             certificate is verified against them.
+        ssl_cert, ssl_key, ssl_key_password: The client's certificate and key files, and the key's
+            password.
+        ssl_verify_cert: Verify the server's certificate even without ``ssl_ca``, against the
+            system's CA certificates.
+        ssl_verify_identity: Whether the certificate must name the host. By default it must if it is
+            verified.
+        ssl_mode: The same choices in the words of the ``mysql`` client. ``REQUIRED`` only encrypts.
+        connect_timeout: Seconds to wait for a connection, if not ``timeout``.
+        charset: Ignored. The store's session always uses utf8mb4.
     """
 
     socket: str = ""
     defaults_file: str = ""
     ssl_ca: str = ""
+    ssl_cert: str = ""
+    ssl_key: str = ""
+    ssl_key_password: str = ""
+    ssl_verify_cert: bool = False
+    ssl_verify_identity: bool | None = None
+    ssl_mode: Literal["", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY"] = ""
+    connect_timeout: Annotated[int, msgspec.Meta(ge=0, le=3600)] = 0
+    charset: str = ""
 
 
 class MariaDBDialect:
@@ -74,23 +97,26 @@ class MariaDBDialect:
 
     def connect(self, url: StorageURL, options: MariaDBOptions, store: str) -> Engine:
         del store
-        arguments: dict[str, Any] = {
-            "connect_timeout": max(2, round(options.timeout)),
-            "read_timeout": options.timeout,
-            "write_timeout": options.timeout,
-            "max_allowed_packet": _MIN_PACKET,
-            "charset": "utf8mb4",
-            "init_command": "SET SESSION sql_mode = 'STRICT_ALL_TABLES', "
-            f"default_storage_engine = InnoDB, wait_timeout = {options.session_timeout}, "
-            f"innodb_lock_wait_timeout = {max(1, round(options.timeout))}",
-        }
-        if options.socket:
-            arguments["unix_socket"] = options.socket
-        if options.defaults_file:
-            arguments["read_default_file"] = options.defaults_file
-        if options.ssl_ca:
-            arguments["ssl"] = {"ca": options.ssl_ca}
-        return create_engine("mariadb+pymysql", url, arguments)
+        if "," in url.host:
+            raise ConfigError(
+                f"{url} names several hosts, but MariaDB's driver takes one; use a name or a proxy "
+                "that leads to the primary"
+            )
+
+        def connect() -> object:
+            driver = _connect(url, options)
+            try:
+                driver.query(
+                    "SET SESSION sql_mode = 'STRICT_ALL_TABLES', completion_type = NO_CHAIN, "
+                    f"default_storage_engine = InnoDB, wait_timeout = {options.session_timeout}, "
+                    f"innodb_lock_wait_timeout = {max(1, round(options.timeout))}"
+                )
+            except BaseException:  # close the connection on any failure
+                driver.close()
+                raise
+            return driver
+
+        return create_engine("mariadb+pymysql", connect)
 
     def socket_descriptor(self, driver: Any) -> int:
         return int(driver._sock.fileno())
@@ -169,6 +195,62 @@ class MariaDBDialect:
         return code in _DISK_FULL or (
             code == _ENGINE_ERROR and _NO_SPACE.search(str(message)) is not None
         )
+
+
+def _connect(url: StorageURL, options: MariaDBOptions) -> Any:
+    pymysql: Any = import_module("pymysql")
+    if isinstance(url, EngineURL):
+        driver = connect_through(url.engine)
+        # PyMySQL has no public way to set these on an open connection.
+        driver._read_timeout = driver._write_timeout = options.timeout
+        driver.cursorclass = pymysql.cursors.Cursor
+        driver.set_character_set("utf8mb4")
+        return driver
+    [(host, _)] = hosts_of(url)
+    try:
+        return pymysql.connect(
+            host=host,
+            port=url.port,
+            user=url.user,
+            password=url.password,
+            database=url.path.strip("/"),
+            unix_socket=options.socket or (host if host.startswith("/") else None),
+            read_default_file=options.defaults_file,
+            ssl=_tls_arguments(options),
+            connect_timeout=options.connect_timeout or max(2, round(options.timeout)),
+            read_timeout=options.timeout,
+            write_timeout=options.timeout,
+            max_allowed_packet=_MIN_PACKET,
+            charset="utf8mb4",
+            client_flag=pymysql.constants.CLIENT.FOUND_ROWS,  # as SQLAlchemy expects
+        )
+    except OSError as error:  # The driver wraps the errors of the network in its own.
+        raise StorageUnavailable(
+            f"the TLS files cannot be loaded: {error}; check ssl_ca, ssl_cert, ssl_key and "
+            "ssl_key_password",
+            url=url.text(),
+        ) from error
+
+
+def _tls_arguments(options: MariaDBOptions) -> dict[str, object]:
+    given = {
+        "ca": options.ssl_ca,
+        "cert": options.ssl_cert,
+        "key": options.ssl_key,
+        "password": options.ssl_key_password,
+    }
+    arguments: dict[str, object] = {name: value for name, value in given.items() if value}
+    verifies = (
+        options.ssl_verify_cert or options.ssl_verify_identity or "VERIFY" in options.ssl_mode
+    )
+    if verifies and not options.ssl_ca:
+        # PyMySQL verifies only if it is told where the CA certificates are.
+        system = ssl.get_default_verify_paths()
+        arguments |= {"ca": system.cafile, "capath": system.capath or system.openssl_capath}
+    if arguments or options.ssl_mode:
+        any_name = options.ssl_verify_identity is False or options.ssl_mode == "VERIFY_CA"
+        arguments["check_hostname"] = not any_name
+    return arguments
 
 
 def _is_power_safe(values: Mapping[str, str]) -> bool:

@@ -9,19 +9,21 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping
 from contextlib import closing, suppress
 from hashlib import blake2s
 from typing import TYPE_CHECKING, Any, Final
 
-from mosaik.errors import StorageUnavailable
+from mosaik.errors import ConfigError, StorageUnavailable
 from mosaik.storage.backends.sql.dialect import (
     LockHolder,
     ServerOptions,
     ServerSettings,
+    connect_through,
     create_engine,
 )
 from mosaik.storage.backends.sql.server import ServerPlugin
+from mosaik.storage.server_url import EngineURL, hosts_of
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
@@ -44,7 +46,8 @@ _TRANSIENT: Final = ("08", "25006", "40", "53", "55P03", "57")
 #: libpq gives a failed connection attempt no SQLSTATE. These texts mean a wrong configuration.
 _MISCONFIGURED: Final = re.compile(
     r"password|authentication|pg_hba|does not exist|no such (database|user)|permission denied"
-    r"|not permitted|certificate|not support SSL|invalid"
+    r"|not permitted|certificate|private key|channel binding|service file|definition of service"
+    r"|not support SSL|invalid"
 )
 #: Seconds that a second connection waits for a free session of the pool.
 _PROBE_TIMEOUT: Final = 1.0
@@ -60,15 +63,48 @@ class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
     """Options of a ``postgresql://`` URL, in addition to `ServerOptions`.
 
     If the URL has no user, password or host, libpq uses its defaults: environment variables,
-    ``.pgpass``, and the Unix socket.
+    ``.pgpass``, and the Unix socket. The options after ``schema`` are libpq's parameters.
 
     Attributes:
         schema: The schema of the tables. It must exist.
-        sslmode: The libpq parameter of the same name.
     """
 
     schema: str = ""
     sslmode: str = ""
+    sslrootcert: str = ""
+    sslcert: str = ""
+    sslkey: str = ""
+    sslpassword: str = ""
+    sslcertmode: str = ""
+    sslcrl: str = ""
+    sslcrldir: str = ""
+    sslsni: str = ""
+    sslnegotiation: str = ""
+    ssl_min_protocol_version: str = ""
+    ssl_max_protocol_version: str = ""
+    channel_binding: str = ""
+    require_auth: str = ""
+    requirepeer: str = ""
+    gssencmode: str = ""
+    krbsrvname: str = ""
+    passfile: str = ""
+    service: str = ""
+    hostaddr: str = ""
+    load_balance_hosts: str = ""
+    connect_timeout: str = ""
+    keepalives: str = ""
+    keepalives_idle: str = ""
+    keepalives_interval: str = ""
+    keepalives_count: str = ""
+    tcp_user_timeout: str = ""
+    application_name: str = ""
+    client_encoding: str = ""
+    options: str = ""
+    target_session_attrs: str = ""
+
+    def __post_init__(self) -> None:
+        if self.target_session_attrs not in {"", "any", "read-write", "primary"}:
+            raise ValueError("a store needs the primary, so set target_session_attrs=read-write")
 
 
 class PostgresDialect:
@@ -80,8 +116,6 @@ class PostgresDialect:
         self._session_timeout = 0
 
     def connect(self, url: StorageURL, options: PostgresOptions, store: str) -> Engine:
-        from sqlalchemy import event
-
         self._session_timeout = options.session_timeout
         milliseconds = round(options.timeout * 1000)
         settings = {
@@ -98,28 +132,14 @@ class PostgresDialect:
         }
         if options.schema:
             settings["search_path"] = '"' + options.schema.replace('"', '""') + '"'
-        arguments: dict[str, Any] = {
-            "connect_timeout": max(2, round(options.timeout)),
-            "tcp_user_timeout": milliseconds,
-            "keepalives_idle": 10,
-            "application_name": f"mosaik {store}"[:63],
-            "client_encoding": "utf8",
-            "autocommit": True,
-        }
-        if options.sslmode:
-            arguments["sslmode"] = options.sslmode
-        engine = create_engine("postgresql+psycopg", url, arguments)
-        connection_class = _connection_class(options.timeout)
+        arguments = _libpq_arguments(url, options, store)
+        settings["application_name"] = arguments["application_name"]
 
-        def connect(
-            _: object, record: object, args: Sequence[Any], kwargs: dict[str, Any]
-        ) -> object:
-            driver = connection_class.connect(*args, **kwargs)
+        def connect() -> object:
+            driver = _connect(url, arguments, options.timeout)
             try:
                 self._pooled_backend = _pooled_backend(
-                    driver,
-                    lambda: _connection_class(_PROBE_TIMEOUT).connect(*args, **kwargs),
-                    url.text(),
+                    driver, lambda: _connect(url, arguments, _PROBE_TIMEOUT), url.text()
                 )
                 _configure(driver, settings, url.text())
             except BaseException:  # close the connection on any failure
@@ -127,8 +147,7 @@ class PostgresDialect:
                 raise
             return driver
 
-        event.listen(engine, "do_connect", connect)
-        return engine
+        return create_engine("postgresql+psycopg", connect)
 
     def socket_descriptor(self, driver: psycopg.Connection[Any]) -> int:
         return driver.fileno()
@@ -148,9 +167,13 @@ class PostgresDialect:
         database, schema = connection.execute(where).one()
         if schema is None:
             raise StorageUnavailable(
-                "the database has no such schema; create it with CREATE SCHEMA, or name "
-                "another with ?schema=NAME",
+                "the database has no such schema; create it with CREATE SCHEMA and grant the role "
+                "USAGE on it, or name another with ?schema=NAME",
                 url=url,
+            )
+        if schema.startswith("pg_temp"):
+            raise ConfigError(
+                f"{url}: tables in pg_temp end with the session; name another with ?schema=NAME"
             )
         return f"{database}\0{schema}"
 
@@ -225,6 +248,39 @@ class PostgresDialect:
         return getattr(error, "sqlstate", None) == _DISK_FULL
 
 
+def _libpq_arguments(url: StorageURL, options: PostgresOptions, store: str) -> dict[str, Any]:
+    hosts, ports = zip(*hosts_of(url), strict=True)
+    own = {"schema", *ServerOptions.__struct_fields__}
+    arguments = {
+        "host": ",".join(hosts),
+        "port": ",".join(ports) if any(ports) else "",
+        "user": url.user,
+        "password": url.password,
+        "dbname": url.path.strip("/"),
+        "connect_timeout": max(2, round(options.timeout)),
+        "tcp_user_timeout": round(options.timeout * 1000),
+        "keepalives_idle": 10,
+        "application_name": f"mosaik {store}"[:63],
+        **{name: value for name, value in url.query.items() if name not in own and value},
+        "client_encoding": "utf8",
+    }
+    if len(hosts) > 1 and options.target_session_attrs != "primary":
+        # libpq would take the first host that answers, even a standby.
+        arguments["target_session_attrs"] = "read-write"
+    return {name: value for name, value in arguments.items() if value}
+
+
+def _connect(url: StorageURL, arguments: dict[str, Any], timeout: float) -> psycopg.Connection[Any]:
+    import psycopg
+
+    driver: psycopg.Connection[Any] = (
+        connect_through(url.engine) if isinstance(url, EngineURL) else psycopg.connect(**arguments)
+    )
+    driver.autocommit = True
+    _limit_waits(driver, timeout)
+    return driver
+
+
 def _backend(driver: psycopg.Connection[Any]) -> int:
     """Return the id of the server process that runs this connection's next statement."""
     [(pid,)] = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchall()
@@ -274,8 +330,8 @@ def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], 
             )
 
 
-def _connection_class(seconds: float) -> type[psycopg.Connection[Any]]:
-    """Return a connection class whose operations fail after ``seconds`` without a response.
+def _limit_waits(driver: Any, seconds: float) -> None:
+    """Make a connection's operations fail after ``seconds`` without a response.
 
     libpq waits forever. Server-side timeouts need a server that is still running, and do not cover
     COMMIT.
@@ -297,17 +353,18 @@ def _connection_class(seconds: float) -> type[psycopg.Connection[Any]]:
         except StopIteration as end:
             return end.value
 
-    class DeadlineConnection(psycopg.Connection[Any]):
-        def wait(self, gen: Generator[Any, Any, Any], *args: Any, **kwargs: Any) -> Any:
-            try:
-                return super().wait(bounded(gen), *args, **kwargs)
-            except TimeoutError as error:
-                self.close()
-                raise psycopg.OperationalError(
-                    f"no response within {seconds:g} s; the connection was closed"
-                ) from error
+    unbounded = driver.wait
 
-    return DeadlineConnection
+    def wait(gen: Generator[Any, Any, Any], *args: Any, **kwargs: Any) -> Any:
+        try:
+            return unbounded(bounded(gen), *args, **kwargs)
+        except TimeoutError as error:
+            driver.close()
+            raise psycopg.OperationalError(
+                f"no response within {seconds:g} s; the connection was closed"
+            ) from error
+
+    driver.wait = wait
 
 
 def _lock_id(name: str) -> int:

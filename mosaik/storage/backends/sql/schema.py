@@ -106,15 +106,15 @@ delete_meta: Final = delete(meta).where(meta.c.log == _log)
 delete_segments: Final = delete(rows).where(_of_log, rows.c.first.between(_first, _last))
 
 
-def version_table(connection: Connection) -> Table:
-    """Return Alembic's version table, whose one row holds the schema revision.
+def version_table_name(dialect: str) -> str:
+    """On a server the name is mosaik's own, because an application there may use Alembic too."""
+    return "alembic_version" if dialect == "sqlite" else "mosaik_version"
 
-    On a server it has a mosaik-specific name, because an application in the same database may use
-    Alembic too.
-    """
-    name = "alembic_version" if connection.dialect.name == "sqlite" else "mosaik_version"
+
+def version_table(connection: Connection) -> Table:
+    """Return Alembic's version table, whose one row holds the schema revision."""
     column = Column("version_num", String(32), nullable=False, primary_key=True)
-    return Table(name, MetaData(), column)
+    return Table(version_table_name(connection.dialect.name), MetaData(), column)
 
 
 def ensure(connection: Connection, url: str) -> None:

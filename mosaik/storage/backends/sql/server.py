@@ -38,6 +38,7 @@ from hashlib import blake2s
 from pathlib import Path
 from threading import Event, RLock, Thread
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -55,6 +56,7 @@ from mosaik.storage.backends.sql.dialect import Dialect, ServerOptions
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Layout, Location, Probe
 from mosaik.storage.plugin import EnginePlugin, require_driver
+from mosaik.storage.server_url import EngineURL
 from mosaik.storage.store.ownership import read_owner
 from mosaik.storage.store.pool import Store, is_open
 from mosaik.storage.url import StorageURL
@@ -84,9 +86,10 @@ _CONNECT_ATTEMPTS: Final = 8
 #: The largest timeout, in seconds. Drivers and servers have limits of their own.
 _MAX_TIMEOUT: Final = 3600
 #: The URL options that identify a store. The others only affect the connection.
-_ADDRESS_OPTIONS: Final = ("schema", "store", "socket", "defaults_file")
+_ADDRESS_OPTIONS: Final = ("schema", "store", "socket", "defaults_file", "service", "hostaddr")
 #: How PostgreSQL, PgBouncer and MariaDB report a missing database. libpq has no error code for it.
 _NO_DATABASE: Final = re.compile(r'database ".*" does not exist|no such database|Unknown database')
+_DENIED: Final = re.compile(r"permission denied|must be owner|command denied")
 
 
 class _Statements:
@@ -172,6 +175,7 @@ class ServerEngine:
     def _prepare_tables(self, create: bool, timeout: float) -> None:
         """Create or migrate the tables, under a lock so that only one session does it."""
         from sqlalchemy import inspect
+        from sqlalchemy.exc import DBAPIError
 
         from mosaik.storage.backends.sql import schema
 
@@ -179,18 +183,30 @@ class ServerEngine:
             raise StorageUnavailable("there is no store", url=self._url)
         if schema.revision(self._connection) == schema.REVISIONS[-1]:
             return
-        name = f"mosaik\0{self._namespace}"
+        name = _migration_lock(self._namespace)
         if not self._wait_for_lock(name, timeout):
             holder = self._dialect.lock_holder(self._connection, name)
-            raise StorageLocked(
-                f"{holder.name} is creating or migrating the tables; try again "
-                "when it has finished",
+            raise _being_migrated(holder.name, self._url)
+        try:
+            with self._transaction():
+                schema.ensure(self._connection, self._url)
+        except DBAPIError as error:
+            if not _DENIED.search(_driver_message(error)):
+                raise
+            raise StorageUnavailable(
+                f"this role may not create or migrate the tables: {_driver_message(error)}. Have an "
+                "administrator run `alembic upgrade head` with script_location = mosaik:migrations, "
+                "and grant the role access to the tables",
                 url=self._url,
-                is_transient=True,
-            )
-        with self._transaction():
-            schema.ensure(self._connection, self._url)
+            ) from error
         self._dialect.unlock(self._connection, name)
+        if inspect(self._connection).has_table("alembic_version"):
+            _logger.warning(
+                "%s: an application manages this database with Alembic, whose autogenerate will "
+                "propose to drop mosaik's tables. In its env.py, pass "
+                "include_name=mosaik.storage.skip_mosaik_tables to context.configure",
+                self._url,
+            )
 
     def _lock(self, timeout: float) -> None:
         """Take the store's lock, which is released when the session ends."""
@@ -448,6 +464,18 @@ class ServerEngine:
                 raise _unavailable(self._dialect, error, self._url) from error
 
 
+def _migration_lock(namespace: str) -> str:
+    return f"mosaik\0{namespace}"
+
+
+def _being_migrated(session: str, url: str) -> StorageLocked:
+    return StorageLocked(
+        f"{session} is creating or migrating the tables; try again when it has finished",
+        url=url,
+        is_transient=True,
+    )
+
+
 def _driver_message(error: SQLAlchemyError) -> str:
     """Return the first line of the driver's message, without the statement and SQLAlchemy's hints."""
     cause = getattr(error, "orig", None) or error
@@ -532,11 +560,43 @@ class ServerPlugin(EnginePlugin[Any]):
             install=install,
         )
         self._dialect = dialect
+        self._openers: Final = WeakKeyDictionary[object, object]()
 
     def open(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Store:
         """Open the store that the URL names, or by default the one named after the peer id."""
         url, options = self._with_store_name(url, options, short(peer))
-        return super().open(url, options, data_dir=data_dir, peer=peer)
+        store = super().open(url, options, data_dir=data_dir, peer=peer)
+        # Engines with equal URLs may reach different tables. Only copies of one engine share a dialect.
+        opener = url.engine.dialect if isinstance(url, EngineURL) else None
+        if self._openers.setdefault(store.shared, opener) is not opener:
+            store.close()
+            raise ConfigError(
+                f"{url} is open in this process through another engine or a URL; give the groups the "
+                "same engine, or separate stores with engine.execution_options(mosaik_store=NAME)"
+            )
+        return store
+
+    @contextmanager
+    def migrating(self, url: StorageURL, options: Any) -> Generator[Connection]:
+        """Provide a transaction during which no node creates or migrates the tables."""
+        from sqlalchemy.exc import SQLAlchemyError
+
+        dialect = self._dialect()
+        with require_driver(self, url.text()):
+            engine = dialect.connect(url, options, "migration")
+        try:
+            with engine.connect() as connection:
+                name = _migration_lock(dialect.prepare_session(connection, url.text()))
+                if not dialect.try_lock(connection, name):
+                    raise _being_migrated(dialect.lock_holder(connection, name).name, url.text())
+                connection.exec_driver_sql("BEGIN")
+                yield connection
+                connection.exec_driver_sql("COMMIT")
+                dialect.unlock(connection, name)
+        except SQLAlchemyError as error:
+            raise _unavailable(dialect, error, url.text()) from error
+        finally:
+            engine.dispose()
 
     def probe(self, url: StorageURL, options: Any, *, data_dir: Path | None, peer: bytes) -> Probe:
         with require_driver(self, url.text()):
@@ -556,7 +616,8 @@ class ServerPlugin(EnginePlugin[Any]):
         if not options.store:
             raise ConfigError(
                 f"{url} is a database that may hold the stores of many nodes; name one "
-                "with ?store=NAME"
+                "with ?store=NAME, or pass the node's --data-dir to `mosaik log`. The table "
+                "mosaik_stores lists the names"
             )
         url, options = self._with_store_name(url, options, "")
         with require_driver(self, url.text()):

@@ -1,0 +1,51 @@
+"""Find a node's store among the stores of a database server."""
+
+from pathlib import Path
+
+import msgspec
+
+from mosaik.errors import ConfigError
+from mosaik.primitives.ids import short
+from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.registry import normal_url
+from mosaik.storage.server_url import SERVERS
+from mosaik.storage.url import StorageURL
+from mosaik.transport.identity import KEY_NAME, read_key_file
+
+
+def node_store_url(url: str, data_dir: Path | None, peer: bytes | None = None) -> str:
+    """Add the name of the node's store to a server's URL that has none. The result keeps the password.
+
+    Without ``peer``, the name comes from the manifest. A store that the node has not used yet, or has
+    moved away from, is not recorded there, and has the default name for the node's key.
+    """
+    parsed = normal_url(url)
+    backend = parsed.scheme.rpartition("+")[2]
+    if backend not in SERVERS.values():
+        return url
+    name = parsed.query.get("store") or (short(peer) if peer else "")
+    if not name and data_dir is not None:
+        name = _recorded_name(backend, parsed, data_dir) or _default_name(data_dir)
+    query = {**parsed.query, "store": name} if name else parsed.query
+    return msgspec.structs.replace(parsed, query=query).text(password=True)
+
+
+def _recorded_name(backend: str, url: StorageURL, data_dir: Path) -> str:
+    names: set[str] = set()
+    for entry in Manifest(data_dir).entries():
+        if entry.url.startswith(f"{backend}://"):
+            # The host is not compared, because an operator may reach the server by another route.
+            recorded = StorageURL.parse(entry.url)
+            if recorded.path == url.path:
+                names.add(recorded.query.get("store", ""))
+    if len(names) > 1:
+        raise ConfigError(
+            f"the node in {data_dir} has the stores {', '.join(sorted(names))}; name one with "
+            "?store=NAME"
+        )
+    return names.pop() if names else ""
+
+
+def _default_name(data_dir: Path) -> str:
+    key = data_dir / KEY_NAME
+    return short(read_key_file(key, allow_group_access=True).peer) if key.exists() else ""
