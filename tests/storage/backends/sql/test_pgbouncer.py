@@ -32,7 +32,7 @@ PGBOUNCER = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sb
 pytestmark = pytest.mark.skipif(PGBOUNCER is None, reason="pgbouncer is not installed")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def server() -> Iterator[ServerUnderTest]:
     made = ServerUnderTest(KINDS["postgres"], *find_or_skip(KINDS["postgres"]))
     yield made
