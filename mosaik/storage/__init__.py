@@ -20,6 +20,7 @@ calls off the event loop.
 guarantees.
 """
 
+from mosaik.storage.autogenerate import skip_mosaik_tables
 from mosaik.storage.backends.lmdb.store import LmdbLogStore
 from mosaik.storage.backends.memory import InMemoryLogStore
 from mosaik.storage.backends.rocksdb.store import RocksDbLogStore
@@ -68,4 +69,5 @@ __all__ = [  # The reference page has this order.
     "list_backends",
     "open_existing",
     "open_storage",
+    "skip_mosaik_tables",
 ]
