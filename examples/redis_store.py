@@ -50,6 +50,8 @@ class RedisStore:
         if [each["name"] for each in self.db.client_list()].count(self.name) > 1:
             self.db.close()
             raise StorageLocked(f"another client is connected as {self.name}")
+        # A killed server comes back with its last write unsynced. The sync of this one covers it.
+        self.db.incr(f"{self.name}:opened")
 
     def state(self) -> bytes | None:
         state: bytes | None = self.db.get(self.state_key)

@@ -12,7 +12,7 @@ from typing import Final, Protocol, cast
 import pytest
 from pytest_asyncio import is_async_test
 
-from mosaik.testing.storage.rule import Rule
+from mosaik.testing.storage.registry import Rule
 from tests.run import ROOT, SIMULATIONS
 from tests.virtual_time import virtual_time
 

@@ -41,3 +41,20 @@ jobs:
           python-version: "3.11"
       - run: sudo apt-get update && sudo apt-get install --yes strace
       - run: bash .ci/run
+
+  # The example's README, with a PostgreSQL container that is killed and restarted.
+  containers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    env:
+      MOSAIK_TEST_SERVERS: container  # fail rather than use a local process
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: pip install --constraint constraints.txt '.[testing,containers]' ./examples/mosaik-storage-pg
+      - run: pytest -ra
+        working-directory: examples/mosaik-storage-pg

@@ -4,6 +4,7 @@
 - `check_machine` searches for a sequence of commands that breaks a `Machine`.
 - `Cluster` runs real node processes that a test can kill, pause, partition and give failing disks.
   The pytest fixture `cluster` provides one.
+- `postgres_server` and `ContainerServer` give a database server that a test can kill and restart.
 - `Recorder` records client operations, and `assert_nothing_lost` and `assert_replicas_agree` check
   the replicas afterwards.
 - `assert_snapshot_equivalent` checks a state machine's `snapshot` and `restore`.
@@ -29,12 +30,17 @@ from mosaik.testing.processes.process import (
     RequestFailed,
 )
 from mosaik.testing.recorder import AcknowledgedCommand, Recorder
+from mosaik.testing.servers.container import ContainerServer
+from mosaik.testing.servers.postgres import postgres_server
+from mosaik.testing.servers.server import DatabaseServer
 
 __all__ = [
     "AcknowledgedCommand",
     "AcknowledgedCommandLost",
     "Cluster",
     "ClusterNode",
+    "ContainerServer",
+    "DatabaseServer",
     "MachineHarness",
     "NodeDisk",
     "NotRunning",
@@ -52,5 +58,6 @@ __all__ = [
     "assert_snapshot_equivalent",
     "check_machine",
     "free_ports",
+    "postgres_server",
     "read_log",
 ]

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Iterator
 
 from bench.report import DOCS, write
-from mosaik.testing.storage.rule import Guarantee
+from mosaik.testing.storage.registry import Guarantee
 from mosaik.testing.storage.rulebook import rules
 from tests.simulation import FAULTS
 from tests.simulation.bugs import BUGS, SimulatedBug

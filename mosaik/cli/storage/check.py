@@ -23,7 +23,7 @@ from mosaik.storage.backends.user.plugin import class_url
 from mosaik.storage.url import StorageURL
 
 if TYPE_CHECKING:
-    from mosaik.testing.storage import ReportCard, Rule
+    from mosaik.testing.storage import ReportCard, Rule, RuleResult
 
 
 _WIDTH: Final = 96
@@ -52,6 +52,11 @@ _QUICK: Final = (
     metavar="COMMAND",
     help="Run the store's database server with this command, to trace and kill it too.",
 )
+@click.option(
+    "--postgres",
+    is_flag=True,
+    help="Run a temporary PostgreSQL server, in a container or as a process, and kill it too.",
+)
 @click.option("--quick", is_flag=True, help="Run a few rules, for a first verdict in seconds.")
 @click.option(
     "--waive",
@@ -71,6 +76,7 @@ def check(
     as_json: bool,
     only: Sequence[str],
     server: str,
+    postgres: bool,
     quick: bool,
     waive: Sequence[str],
     seed: int,
@@ -86,20 +92,34 @@ def check(
     With --server, each store gets a server of its own. The command must stay in the foreground, keep
     its files in {dir}, and listen on 127.0.0.1 at {port}, which the URL must contain too.
 
+    With --postgres, the stores share one server. Write a URL such as
+    'mine://postgres:{password}@{host}:{port}/postgres?name={name}'.
+
     Existing stores are never touched. Stores outside {dir} are not removed, and their names start
     with "kit", so use a dedicated database on a server.
 
     Exits with status 1 if the backend fails, and 7 if a guarantee that it declares is neither
     verified nor waived. That includes one whose rules --quick or --only left out.
     """
-    from mosaik.testing.storage import BackendUnderTest, Guarantee, check_backend
+    from mosaik.testing import postgres_server
+    from mosaik.testing.storage import BackendOnServer, BackendUnderTest, Guarantee, check_backend
 
     if unknown := set(waive) - set(Guarantee):
         raise ConfigError(f"unknown guarantee {min(unknown)}; choose from {', '.join(Guarantee)}")
     if _CLASS.fullmatch(url):
         search_working_directory()
         url = class_url(url, "{dir}/store")
-    backend = BackendUnderTest(url if server else url_template(url), server=server)
+    if postgres and server:
+        raise ConfigError("--postgres and --server each run a server; pass only one of them")
+    if "{port}" in url and not (postgres or server):
+        raise ConfigError(
+            "{port} stands for a server that the kit runs; pass --server or --postgres"
+        )
+    backend = (
+        BackendOnServer(url, postgres_server())
+        if postgres
+        else BackendUnderTest(url if server else url_template(url), server=server)
+    )
     selected = _select_rules([*only, *(_QUICK if quick else ())])
     with progress_bar("checking", len(selected), "rules") as count, _hide_warnings():
         card = check_backend(
@@ -160,8 +180,30 @@ def _hide_warnings() -> Generator[None]:
         logger.setLevel(level)
 
 
+def _explanations(card: ReportCard) -> Generator[str]:
+    """Yield each reason once, below the rules that did not pass for it. Failures come last."""
+    from mosaik.testing.storage import RuleOutcome
+    from mosaik.testing.storage.report_card import NOT_SELECTED
+
+    order = (RuleOutcome.NOT_APPLICABLE, RuleOutcome.NOT_VERIFIED, RuleOutcome.FAILED)
+    by_reason: dict[str, dict[RuleOutcome, list[RuleResult]]] = {}
+    for outcome in order:
+        for each in card.results:
+            if each.outcome is outcome and each.detail != NOT_SELECTED:
+                by_reason.setdefault(each.detail, {}).setdefault(outcome, []).append(each)
+    for reason, by_outcome in by_reason.items():
+        yield ""
+        for outcome, results in by_outcome.items():
+            if outcome is RuleOutcome.FAILED or len(results) == 1:
+                yield from (f"{outcome}: {each.rule} · {each.statement}" for each in results)
+            else:
+                yield f"{outcome}: {', '.join(each.rule for each in results)}"
+        for line in reason.splitlines():
+            yield from textwrap.wrap(line, _WIDTH, initial_indent="  ", subsequent_indent="  ")
+
+
 def _lines(card: ReportCard) -> Generator[str]:
-    from mosaik.testing.storage import Guarantee, RuleOutcome
+    from mosaik.testing.storage import Guarantee, GuaranteeVerdict, RuleOutcome
     from mosaik.testing.storage.report_card import NOT_SELECTED
 
     yield f"{card.url} · {card.engine}"
@@ -179,16 +221,11 @@ def _lines(card: ReportCard) -> Generator[str]:
         ):
             summary += f"; {crash_states:,} crash states tested"
         yield f"{guarantee:<22}{card.verdicts[guarantee]:<14}{summary}"
-    for outcome in reversed(RuleOutcome):
-        for each in card.results:
-            if each.outcome is outcome is not RuleOutcome.PASSED and each.detail != NOT_SELECTED:
-                yield ""
-                yield f"{outcome}: {each.rule} · {each.statement}"
-                for line in each.detail.splitlines():
-                    yield from textwrap.wrap(
-                        line, _WIDTH, initial_indent="  ", subsequent_indent="  "
-                    )
+    yield from _explanations(card)
     yield ""
+    for guarantee, verdict in card.verdicts.items():
+        if verdict is GuaranteeVerdict.CLAIM_MISSING:
+            yield f"The store passes every {guarantee} rule, so it may declare that capability."
     if not any(each.detail == NOT_SELECTED for each in card.results):
         for guarantee in card.unverified:
             yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."

@@ -16,6 +16,8 @@ from mosaik.testing.storage.builders import make_entries, make_hard_state, make_
 from mosaik.testing.storage.conformance import StorageConformance
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
+from mosaik.testing.storage.on_server import BackendInContainer, BackendOnServer
+from mosaik.testing.storage.registry import Guarantee, Rule, rule
 from mosaik.testing.storage.report_card import (
     GuaranteeVerdict,
     ReportCard,
@@ -24,12 +26,13 @@ from mosaik.testing.storage.report_card import (
     check_backend,
     run_rule,
 )
-from mosaik.testing.storage.rule import Guarantee, Rule, rule
 from mosaik.testing.storage.rulebook import rules
 from mosaik.testing.storage.snapshot_conformance import SnapshotStoreConformance
 
 __all__ = [
     "PEER",
+    "BackendInContainer",
+    "BackendOnServer",
     "BackendUnderTest",
     "Guarantee",
     "GuaranteeVerdict",

@@ -25,8 +25,8 @@ class BackendUnderTest:
     """A storage backend for the conformance kit to test, given as a URL template.
 
     For a store in local files, `BackendUnderTest("mine://{dir}/store")` is enough. For a store on a
-    server, give the `server` command. For a server that you run yourself, such as in a container,
-    subclass this and override `corrupt`, `kill_server` and `remove`.
+    server, give the `server` command, or use `BackendOnServer` or `BackendInContainer`. For a server
+    that you run yourself, subclass this and override `corrupt`, `kill_server` and `remove`.
 
     The kit identifies each store by a directory. The same directory always gives the same URL.
 

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, ClassVar
 
 from mosaik.testing.storage.backend import BackendUnderTest
+from mosaik.testing.storage.registry import Guarantee, Rule
 from mosaik.testing.storage.report_card import RuleOutcome, claimable, claims_of, run_rule
-from mosaik.testing.storage.rule import Guarantee, Rule
 from mosaik.testing.storage.rulebook import rules
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ class StorageConformance:
     applicable are skipped. A rule that cannot be verified, for example without strace, fails unless
     its guarantee is in `waive`. A store that is not creation-safe gets an expected failure.
 
-    The rules of a guarantee that the backend does not claim run as a single test. That test fails
-    if all of them pass, because the backend should then declare the capability.
+    The rules of a guarantee that the backend does not claim run as a single test. If all of them
+    pass, that test is an expected failure, which says that the backend may declare the capability.
 
     Attributes:
         backend: The backend to test.
@@ -68,8 +68,9 @@ class StorageConformance:
         assert result.outcome is RuleOutcome.PASSED, f"{rule}\n{result.detail}"
 
     def test_unclaimed_guarantee_is_not_met(self, unclaimed: Guarantee) -> None:
-        """Check that the backend does not pass every rule of a guarantee that it does not claim."""
+        """Report a guarantee that the backend meets but does not claim."""
+        import pytest
+
         outcomes = (run_rule(each, self.backend).outcome for each in rules(unclaimed))
-        assert any(
-            outcome in {RuleOutcome.FAILED, RuleOutcome.NOT_VERIFIED} for outcome in outcomes
-        ), f"the backend passes every {unclaimed} rule; declare that capability"
+        if {RuleOutcome.FAILED, RuleOutcome.NOT_VERIFIED}.isdisjoint(outcomes):
+            pytest.xfail(f"the backend passes every {unclaimed} rule; declare that capability")

@@ -136,7 +136,9 @@ class RuleContext:
     def require_files(self, directory: Path, error: type[NotVerifiable] = NotApplicable) -> None:
         """Raise `error` if the store for a directory, which must have been created, has no files."""
         if not self.backend.files(directory):
-            raise error("the store has no local files; let the kit run its server, with --server")
+            raise error(
+                "the store has no local files, and the kit traces a server only if it runs it with --server"
+            )
 
     def __enter__(self) -> Self:
         return self

@@ -11,7 +11,7 @@ from mosaik.storage import Description
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable
-from mosaik.testing.storage.rule import Guarantee, Rule
+from mosaik.testing.storage.registry import Guarantee, Rule
 from mosaik.testing.storage.rulebook import rules
 
 #: The `detail` of a rule that the caller did not select.
@@ -44,7 +44,7 @@ class GuaranteeVerdict(StrEnum):
             error.
         FAILED: The guarantee is claimed or required, and a rule failed.
         CLAIM_MISSING: Every applicable rule passed, but the backend does not claim the guarantee.
-            It should declare the capability, so that users can rely on it.
+            This is not an error. It may declare the capability, so that users can rely on it.
     """
 
     VERIFIED = "verified"
@@ -100,9 +100,8 @@ class ReportCard(msgspec.Struct, frozen=True):
 
     @property
     def failed(self) -> bool:
-        """Whether any verdict is `FAILED` or `CLAIM_MISSING`."""
-        wrong = {GuaranteeVerdict.FAILED, GuaranteeVerdict.CLAIM_MISSING}
-        return not wrong.isdisjoint(self.verdicts.values())
+        """Whether any verdict is `FAILED`."""
+        return GuaranteeVerdict.FAILED in self.verdicts.values()
 
     @property
     def unverified(self) -> list[Guarantee]:

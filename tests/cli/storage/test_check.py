@@ -116,6 +116,42 @@ def test_quick_check_runs_some_rules_and_verifies_nothing(
     assert "Run all rules to verify them." in out
 
 
+def test_check_exits_with_zero_and_advice_on_missing_claim(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
+        return RuleResult(rule.id, "", rule.guarantee, RuleOutcome.PASSED)
+
+    monkeypatch.setattr(report_card, "run_rule", run_rule)
+    assert main(["storage", "check", "memory"]) == 0
+    assert "every kill-safe rule, so it may declare" in capsys.readouterr().out
+
+
+def test_check_prints_shared_reason_once(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_rule(rule: Rule, *_: object, **__: object) -> RuleResult:
+        outcome = RuleOutcome.NOT_VERIFIED if "POWER" in rule.id else RuleOutcome.NOT_APPLICABLE
+        return RuleResult(rule.id, "", rule.guarantee, outcome, "no tracer")
+
+    monkeypatch.setattr(report_card, "run_rule", run_rule)
+    main(["storage", "check", "memory"])
+    out = capsys.readouterr().out
+    assert out.count("no tracer") == 1
+    assert "not verified: POWER-01, POWER-02" in out
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [([], "pass --server or --postgres"), (["--postgres", "--server", "x"], "only one of them")],
+)
+def test_check_of_url_with_port_needs_exactly_one_server(
+    capsys: pytest.CaptureFixture[str], options: list[str], message: str
+) -> None:
+    assert main(["storage", "check", "postgresql://{host}:{port}/db?store={name}", *options]) == 1
+    assert message in capsys.readouterr().err
+
+
 def test_check_refuses_unknown_rule(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "check", "memory", "--only", "LOX"]) == 1
     assert "unknown rule LOX; " in capsys.readouterr().err

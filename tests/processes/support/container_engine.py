@@ -2,7 +2,8 @@
 
 A container is a directory that holds its creation request, and has a loopback address. As with a
 real engine, a command in a container runs in a separate process and does not inherit the caller's
-environment. Nothing is isolated or mounted.
+environment. Nothing is isolated or mounted. A container of a PostgreSQL image runs this machine's
+server. Unless its port is bound, it gets another one at each start.
 """
 
 from __future__ import annotations
@@ -20,8 +21,11 @@ from http.server import BaseHTTPRequestHandler
 from itertools import count
 from pathlib import Path
 from socketserver import UnixStreamServer
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs, urlsplit
+
+if TYPE_CHECKING:
+    from mosaik.testing.servers.postgres import _Process
 
 __all__ = ["fake_engine"]
 
@@ -49,6 +53,7 @@ class _Engine(UnixStreamServer):
         super().__init__(str(root / "socket"), _Request)
         self._root = root
         self._numbers = count(1)
+        self._servers: dict[str, _Process] = {}
 
     def answer(self, words: list[str], query: Mapping[str, list[str]], body: bytes) -> Any:
         """Return the JSON response to a request, or None for a 404."""
@@ -62,18 +67,45 @@ class _Engine(UnixStreamServer):
                 return {"Id": path.name}
             case ["GET", _, "containers", "json"]:
                 return [self._listed(each) for each in json.loads(query["filters"][0])["id"]]
-            case ["GET", _, "images", name, "json"] if name.startswith("python:"):
+            case ["GET", _, "images", name, "json"] if name.startswith(("python:", "postgres:")):
                 return {}
-            case ["POST", _, "containers", _, "start" | "kill" | "wait"]:
+            case ["POST", _, "containers", name, "start"]:
+                self._start(name)
+                return {}
+            case ["POST", _, "containers", name, "kill"] if name in self._servers:
+                self._servers[name].kill()
+                return {}
+            case ["POST", _, "containers", _, "kill" | "wait"]:
                 return {}
             case ["GET", _, "networks" | "containers", name, *_] if (self._root / name).exists():
                 request = _creation_request(self._root / name)
-                return {"Id": name, "Config": request, "HostConfig": request.get("HostConfig")}
-            case ["DELETE", _, "networks" | "containers", name]:
+                found = {"Id": name, "Config": request, "HostConfig": request.get("HostConfig")}
+                return found | self._published(name)
+            case ["DELETE", _, "networks" | "containers", name] if (self._root / name).exists():
+                if name in self._servers:
+                    self._servers.pop(name).close()
                 shutil.rmtree(self._root / name)
                 return {}
             case _:
                 return None
+
+    def _start(self, name: str) -> None:
+        from mosaik.testing.servers.postgres import _Process
+
+        spec = _creation_request(self._root / name)
+        if spec["Image"].startswith("postgres:"):
+            server = self._servers.setdefault(name, _Process(spec["Cmd"][1:]))
+            server.password = dict(each.split("=", 1) for each in spec["Env"])["POSTGRES_PASSWORD"]
+            server.port = int(spec["HostConfig"]["PortBindings"]["5432/tcp"][0]["HostPort"] or 0)
+            server.start()
+
+    def _published(self, name: str) -> dict[str, Any]:
+        if (server := self._servers.get(name)) is None:
+            return {}
+        return {
+            "State": {"Status": "running" if server._is_running() else "exited"},
+            "NetworkSettings": {"Ports": {"5432/tcp": [{"HostPort": str(server.port)}]}},
+        }
 
     def _listed(self, name: str) -> Any:
         spec = _creation_request(self._root / name)

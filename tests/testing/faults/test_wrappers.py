@@ -39,7 +39,7 @@ from mosaik.testing.storage import (
     rules,
     run_rule,
 )
-from mosaik.testing.storage.rule import Guarantee
+from mosaik.testing.storage.registry import Guarantee
 from tests.groups.fakes import KEY, World, fast
 from tests.groups.runtime.log.test_durable import join
 from tests.groups.test_group import close_all, settle

@@ -33,7 +33,7 @@ from mosaik.testing.storage.backend import PEER
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
-from mosaik.testing.storage.rule import Guarantee, Rule
+from mosaik.testing.storage.registry import Guarantee, Rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
 from mosaik.testing.storage.rulebook.group import _listed
 from mosaik.testing.storage.rulebook.space import _check_way_out

@@ -10,7 +10,10 @@ from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
 
 class BuiltIn(StorageConformance):
-    """Also requires creation safety. `MOSAIK_REQUIRE` decides whether strace may be missing."""
+    """Also requires creation safety and complete claims.
+
+    `MOSAIK_REQUIRE` decides whether strace may be missing.
+    """
 
     waive = (Guarantee.POWER_SAFE, Guarantee.SYNC_FAILURE_SAFE)
 
@@ -23,7 +26,14 @@ class BuiltIn(StorageConformance):
             # Any other reason, such as a trace that the model cannot follow, is a failure.
             if "not verified" in str(skip) and not _lacks_strace_or_files(str(skip)):
                 pytest.fail(str(skip))
+            assert "may declare" not in str(skip)  # noqa: PT017  # a skip is not required
             raise
+
+    def test_unclaimed_guarantee_is_not_met(self, unclaimed: Guarantee) -> None:
+        try:
+            super().test_unclaimed_guarantee_is_not_met(unclaimed)
+        except pytest.xfail.Exception as failure:
+            pytest.fail(str(failure))
 
     @pytest.mark.parametrize("check", FRAMEWORK_RULES, ids=lambda rule: rule.id)
     def test_framework_rule(self, check: Rule) -> None:

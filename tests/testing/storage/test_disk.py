@@ -178,7 +178,7 @@ def test_replay_follows_hard_link() -> None:
             '"' + "".join(f"\\x{byte:02x}" for byte in path.encode()) + '"' for path in paths
         )
         opened = Descriptor(3, paths[0], deleted=False) if name == "open" else None
-        return Syscall(1, name, text, 0, opened, is_injected=False, began=0, ended=0)
+        return Syscall(1, name, text, 0, opened, began=0, ended=0)
 
     created, linked, removed = (
         call("open", "/s/a"),

@@ -47,7 +47,6 @@ CAUGHT_BY = {
     "cuts-corruption": ("CORR-05", "after the byte was restored, observed a storage error"),
     "cuts-last": ("LOG-08", "CorruptEntry: entry 1 is corrupt: it is missing"),
     "cuts-suspects": ("CORR-02", "the first open gave the state of step 32 with a suspect tail"),
-    "denies-sharing": ("BATCH-05", "declare shared-sync"),
     "dies-of-corruption": ("CORR-01", "a crash: the worker process died with SIGSEGV"),
     "dies-of-holes": ("POWER-04", "a crash: the worker process died with SIGSEGV"),
     "falls-back": ("CORR-03", "with store/journal deleted: observed the state of step"),
@@ -215,6 +214,14 @@ def test_mutant_fails_intended_rule(mutant: str) -> None:
     skip_without_strace(id_)
     result = run_by_id(f"{CORRECT}-{mutant}", id_)
     assert is_caught(result, message), result.detail
+
+
+@pytest.mark.slow
+def test_undeclared_shared_sync_gets_advice_and_does_not_fail() -> None:
+    skip_without_strace("BATCH-05")
+    result = run_by_id(f"{CORRECT}-denies-sharing", "BATCH-05")
+    assert result.outcome is RuleOutcome.NOT_APPLICABLE
+    assert "may declare shared-sync" in result.detail
 
 
 def test_mutant_that_cannot_be_opened_does_not_count_as_caught() -> None:

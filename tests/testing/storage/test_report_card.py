@@ -67,7 +67,7 @@ def test_functional_guarantee_needs_no_claim() -> None:
     ("outcome", "claimed", "passes"),
     [
         (PASSED, True, True),
-        (PASSED, False, False),
+        (PASSED, False, True),
         (FAILED, True, False),
         (FAILED, False, True),
         (UNVERIFIED, True, False),
@@ -75,7 +75,7 @@ def test_functional_guarantee_needs_no_claim() -> None:
         (INAPPLICABLE, True, False),
     ],
 )
-def test_card_passes_when_claims_match_outcomes(
+def test_card_passes_when_every_claim_is_verified(
     outcome: RuleOutcome, claimed: bool, passes: bool
 ) -> None:
     guarantee = Guarantee.POWER_SAFE
@@ -97,9 +97,10 @@ def test_creation_safety_never_fails_the_card(outcome: RuleOutcome) -> None:
 
 
 def test_sync_failure_safety_is_not_a_missing_claim_without_power_safety() -> None:
-    assert card(Guarantee.SYNC_FAILURE_SAFE, PASSED).passed
-    power = frozenset({Guarantee.POWER_SAFE})
-    assert card(Guarantee.SYNC_FAILURE_SAFE, PASSED, claims=power).failed
+    guarantee = Guarantee.SYNC_FAILURE_SAFE
+    assert card(guarantee, PASSED).verdicts[guarantee] is GuaranteeVerdict.NOT_CLAIMED
+    with_power = card(guarantee, PASSED, claims=frozenset({Guarantee.POWER_SAFE}))
+    assert with_power.verdicts[guarantee] is GuaranteeVerdict.CLAIM_MISSING
 
 
 class Memory(StorageConformance):
@@ -135,7 +136,7 @@ def test_error_that_is_not_an_exception_fails_the_rule() -> None:
 @pytest.mark.parametrize(
     ("outcome", "fails"), [(PASSED, True), (FAILED, False), (UNVERIFIED, False)]
 )
-def test_conformance_class_fails_on_missing_claim(
+def test_conformance_class_reports_missing_claim_as_expected_failure(
     outcome: RuleOutcome, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fake_run_rule(rule: Rule, _: BackendUnderTest) -> RuleResult:
@@ -144,10 +145,11 @@ def test_conformance_class_fails_on_missing_claim(
     monkeypatch.setattr(conformance, "run_rule", fake_run_rule)
     if fails:
         with pytest.raises(
-            AssertionError, match="passes every power-safe rule; declare that capability"
+            pytest.xfail.Exception, match="passes every power-safe rule; declare that capability"
         ):
             Memory().test_unclaimed_guarantee_is_not_met(Guarantee.POWER_SAFE)
     else:
+        monkeypatch.setattr(pytest, "xfail", pytest.fail)
         Memory().test_unclaimed_guarantee_is_not_met(Guarantee.POWER_SAFE)
 
 

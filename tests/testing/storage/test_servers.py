@@ -7,10 +7,11 @@ import shutil
 import signal
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.testing.storage import (
     BackendUnderTest,
     RuleOutcome,
@@ -18,6 +19,7 @@ from mosaik.testing.storage import (
     rules,
     run_rule,
 )
+from mosaik.testing.storage.worker import launcher
 from tests.docs.pages import ROOT
 from tests.testing.storage.test_mutants import skip_without_strace
 
@@ -93,6 +95,22 @@ def test_server_that_outlives_its_command_is_refused(tmp_path: Path) -> None:
 def test_server_that_does_not_start_is_reported(command: str, message: str) -> None:
     with pytest.raises(StorageUnavailable, match=message):
         BackendUnderTest(URL, server=command).describe()
+
+
+def test_open_waits_for_a_lock_only_on_a_server_and_not_forever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def open_after_one_refusal(url: str) -> object:
+        replies = Mock(side_effect=[StorageLocked("a session is ending"), "the store"])
+        monkeypatch.setattr(launcher, "open_storage", replies)
+        return BackendUnderTest(url).open(tmp_path)
+
+    assert open_after_one_refusal("mine://host/{name}") == "the store"
+    with pytest.raises(StorageLocked):
+        open_after_one_refusal("mine://{dir}/store")
+    monkeypatch.setattr(launcher, "_LOCK_TIMEOUT", 0)
+    with pytest.raises(StorageLocked):
+        open_after_one_refusal("mine://host/{name}")
 
 
 def test_server_command_without_port_placeholder_is_refused() -> None:

@@ -32,6 +32,7 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
     stores.SyncsOnlyWhenNew: ("POWER-01", r"step 9 was acknowledged after write\(log\) without"),
     stores.DeletesWithoutSync: ("POWER-01", r"step 10 was acknowledged after write\(log\) without"),
     stores.RetriesSync: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
+    stores.IgnoresSyncOnSecondThread: ("ERR-01", r"expected StoragePoisoned, observed ack 9"),
     stores.HidesTheCause: ("ERR-01", r"fsync\(log\) failed with EIO: .* still trusts"),
     stores.TakesFailedSyncForFullDisk: ("ERR-11", r"fsync\(log\) failed with ENOSPC.*power lost"),
     stores.CompressesAndNeverFrees: ("SPACE-01", r"were pruned, the files take \d+ MiB"),
@@ -67,6 +68,8 @@ def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
 @pytest.mark.parametrize(
     ("store", "id_"),
     [
+        (stores.SyncsOnThreads, "ERR-01"),
+        (stores.ReadsToTheEnd, "POWER-01"),
         (stores.Compacts, "POWER-05"),
         (stores.CreatesInPlace, "POWER-03"),
         (stores.SqliteWal, "POWER-01"),

@@ -11,6 +11,7 @@ import pytest
 from mosaik.testing.storage import BackendUnderTest, RuleViolation
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotVerifiable
+from mosaik.testing.storage.harness.injector import Fault
 from mosaik.testing.storage.harness.strace import require_strace, trace_syscalls
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 from mosaik.testing.storage.workload import LOG_NAMES, Workload
@@ -68,7 +69,7 @@ def test_silent_worker_is_killed_after_timeout(context: RuleContext) -> None:
 
 
 @pytest.mark.slow
-def test_trace_marks_only_injected_failure(context: RuleContext) -> None:
+def test_fault_fails_exactly_one_traced_call(context: RuleContext) -> None:
     try:
         require_strace()
     except NotVerifiable as reason:
@@ -78,13 +79,15 @@ def test_trace_marks_only_injected_failure(context: RuleContext) -> None:
             sqlite_context.start_worker(),
             sqlite_context.make_fast_directory("traced"),
         )
+        fault = Fault(sync_of("sqlite"), 1, "EIO")
+        fault.attach(worker)
         worker.call("open", sqlite_context.backend.url(directory), str(directory))
-        with trace_syscalls(worker, f"{sync_of('sqlite')}:error=EIO:when=1") as calls:
+        with trace_syscalls(worker) as calls, fault.armed(directory):
             worker.send("run", 0, 1, 1)
             assert worker.receive_until("ran")[-2].startswith("failed 1 StoragePoisoned")
         syncs = [call for call in calls if call.name == sync_of("sqlite")]
-        assert (syncs[0].is_injected, syncs[0].result) == (True, -1)
-        assert all(not call.is_injected for call in syncs[1:])
+        assert (str(syncs[0]), syncs[0].result) == (fault.hit, -1)
+        assert all(call.result == 0 for call in syncs[1:])
         assert "failed 1 StoragePoisoned" in " ".join(call.reply for call in calls)
 
 

@@ -13,6 +13,7 @@ import sqlite3
 import struct
 import zlib
 from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -239,6 +240,34 @@ class RetriesSync(Journal):
         with suppress(OSError):
             return append(self.log, b"", sync=sync)
         return append(self.log, b"", sync=sync)
+
+
+class SyncsOnThreads(Journal):
+    """Correct. As with aiofiles, each of a commit's two syncs may run on another thread."""
+
+    ignored: tuple[type[Exception], ...] = ()
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        with ThreadPoolExecutor() as first:
+            first.submit(append, self.log, b"", sync=sync).result()
+        super().commit(delete, rows, sync=False)
+        with ThreadPoolExecutor() as second, suppress(*self.ignored):
+            second.submit(append, self.log, b"", sync=sync).result()
+
+
+class IgnoresSyncOnSecondThread(SyncsOnThreads):
+    ignored = (OSError,)
+
+
+class ReadsToTheEnd(Journal):
+    """Correct. As in ZODB, the offset of a write is where a read has left it."""
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        with self.log.open("r+b", buffering=0) as file:
+            file.read(self.log.stat().st_size)
+            file.write(frame(delete, rows))
+            os.fsync(file.fileno())
+        self.apply(delete, rows)
 
 
 class HidesTheCause(Journal):

@@ -1,11 +1,10 @@
-"""Trace a worker's system calls with strace, and inject errors and signals into them."""
+"""Trace a worker's system calls with strace."""
 
 import re
 import shutil
 import subprocess
 import tempfile
-from collections import Counter, defaultdict
-from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -43,7 +42,7 @@ _MAX_REPLY_BYTES: Final = 256
 #: Seconds for the check that strace works.
 _PROBE_TIMEOUT: Final = 10
 
-_LINE: Final = re.compile(r"(\d+) +(\w+)\((.*)\) += (-?\d+|0x[0-9a-f]+|\?)(.*)")
+_LINE: Final = re.compile(r"(\d+) +(\w+)\((.*)\) += (0x[0-9a-f]+|-?\d+|\?)(.*)")
 _BEGUN: Final = re.compile(r"(\d+) +(\w+)\((.*) <unfinished \.\.\.>")
 _RESUMED: Final = re.compile(r"(\d+) +<\.\.\. (\w+) resumed>(.*)")
 _DESCRIPTOR: Final = re.compile(r"(-?\d+|AT_FDCWD)<((?:\\x[0-9a-f]{2})*)>(\(deleted\))?")
@@ -61,9 +60,8 @@ class Descriptor(NamedTuple):
 class Syscall(NamedTuple):
     """A completed system call.
 
-    ``text`` has the arguments as strace printed them, and ``result`` is negative on failure. If
-    ``is_injected``, strace faked it without calling the kernel. ``began`` and ``ended`` are positions
-    in the trace.
+    ``text`` has the arguments as strace printed them, and ``result`` is negative on failure.
+    ``began`` and ``ended`` are positions in the trace.
     """
 
     thread: int
@@ -71,7 +69,6 @@ class Syscall(NamedTuple):
     text: str
     result: int
     opened: Descriptor | None
-    is_injected: bool
     began: int
     ended: int
 
@@ -153,25 +150,6 @@ def synchronous_descriptors(calls: Iterable[Syscall]) -> set[tuple[int, str]]:
     }
 
 
-def call_numbers(
-    calls: Iterable[Syscall], names: Collection[str], directory: Path
-) -> Mapping[tuple[str, str], Sequence[int]]:
-    """Return the `when=` numbers with which strace can inject faults into calls on a store's files.
-
-    strace counts calls per thread and call name, whatever file they act on. The numbers are
-    listed by call name and path. `calls` must come from a run without faults.
-    """
-    counts: Counter[tuple[int, str]] = Counter()
-    numbers: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
-    for call in calls:
-        if call.name in names and call.result >= 0:
-            counts[call.thread, call.name] += 1
-            path = call.descriptors[0].path if call.descriptors else ""
-            if not path or Path(path).is_relative_to(directory):
-                numbers[call.name, path].append(counts[call.thread, call.name])
-    return numbers
-
-
 @cache
 def _unavailable_reason() -> str:
     if shutil.which("strace") is None:
@@ -193,14 +171,10 @@ def require_strace() -> None:
 
 
 @contextmanager
-def trace_syscalls(
-    worker: WorkerProcess, *inject: str, content: bool = True
-) -> Generator[list[Syscall]]:
+def trace_syscalls(worker: WorkerProcess, *, content: bool = True) -> Generator[list[Syscall]]:
     """Trace a worker and its server during a `with` block. The yielded list is filled when the block ends.
 
-    ``inject`` takes strace faults such as `fdatasync:error=EIO:when=1`, which count calls per thread
-    from the start of the block. ``content`` records the written data too, which is slow for large
-    writes.
+    ``content`` records the written data too, which is slow for large writes.
     """
     require_strace()
     worker.request("traceable")
@@ -211,7 +185,6 @@ def trace_syscalls(
         size = _MAX_RECORDED_BYTES if content else _MAX_REPLY_BYTES
         command = ["strace", "-f", "-y", "-xx", "-s", str(size), "-o", report.name]
         command += ["-e", f"trace={','.join(_TRACED)}", "-e", "raw=read,readv"]
-        command += [f"--inject={each}" for each in inject]
         targets = [f"--attach={pid}" for pid in (worker.pid, *worker.server_pids())]
         with subprocess.Popen([*command, *targets], stderr=subprocess.PIPE, text=True) as strace:
             assert strace.stderr is not None
@@ -246,7 +219,6 @@ def _parse_calls(lines: Iterable[str]) -> Generator[Syscall]:
             text=call[3],
             result=int(call[4], 0),
             opened=_parse_descriptor(opened) if opened else None,
-            is_injected="(INJECTED)" in call[5],
             began=began,
             ended=number,
         )

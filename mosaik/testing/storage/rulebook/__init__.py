@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from pkgutil import iter_modules
 
-from mosaik.testing.storage.rule import Guarantee, Rule, registered_rules
+from mosaik.testing.storage.registry import Guarantee, Rule, registered_rules
 
 __all__ = ["rules"]
 

@@ -8,7 +8,7 @@ from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.strace import SYNCS, trace_syscalls
-from mosaik.testing.storage.rule import rule
+from mosaik.testing.storage.registry import rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
 
 #: The number of commits over which syncs are counted.
@@ -51,7 +51,7 @@ def order_of_parts(context: RuleContext) -> None:
 
 @rule("BATCH-05")
 def shared_sync(context: RuleContext) -> None:
-    """A backend that syncs declares `shared-sync` if and only if a commit to several logs needs no
+    """A backend declares `shared-sync` only if a commit to several logs needs no
     more syncs than a commit to one log.
     """
     try:
@@ -67,7 +67,7 @@ def shared_sync(context: RuleContext) -> None:
     if shares and syncs[2] > syncs[1]:
         raise RuleViolation(f"the backend declares shared-sync, but {reported}")
     if not shares and syncs[1] and syncs[2] <= syncs[1]:
-        raise RuleViolation(f"{reported}; declare shared-sync")
+        raise NotApplicable(f"{reported}; the backend may declare shared-sync")
 
 
 def _count_syncs(context: RuleContext) -> dict[int, int]:

@@ -24,7 +24,7 @@ from mosaik.testing.storage.harness.corruption import (
 )
 from mosaik.testing.storage.harness.crash_states import write_tree
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.worker.client import WorkerDied, WorkerTimeout
 from mosaik.testing.storage.workload import Observation
 

@@ -14,13 +14,13 @@ from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, sample_states
 from mosaik.testing.storage.harness.disk import CrashPoint
+from mosaik.testing.storage.harness.injector import Fault, faults_by_file
 from mosaik.testing.storage.harness.reopen import Reopener
 from mosaik.testing.storage.harness.replay import SyscallReplay
 from mosaik.testing.storage.harness.strace import (
     SYNCS,
     WRITES,
     Syscall,
-    call_numbers,
     synchronous_descriptors,
     trace_syscalls,
 )
@@ -83,18 +83,18 @@ def _run_step(context: RuleContext, worker: WorkerProcess, *, large: bool) -> st
 
 def _list_faults(
     context: RuleContext, names: Sequence[str], error: str, *, large: bool
-) -> Iterator[str]:
-    """Yield strace fault specifications for the calls that the commit makes on the store's files."""
+) -> Iterator[Fault]:
+    """Yield faults for the calls that the commit makes on the store's files."""
     worker, directory, _ = prepare_writer(context, NotApplicable)
     with trace_syscalls(worker, content=False) as calls:
         _run_step(context, worker, large=large)
     worker.close()
-    candidates = call_numbers(calls, names, directory)
+    candidates = faults_by_file(calls, names, directory, error)
     if not candidates:
         raise NotVerifiable(f"a commit makes none of the calls {', '.join(names)}")
-    for (name, _), numbers in candidates.items():
-        for when in sorted({*numbers[:_FIRST_CALLS], numbers[-1]}):
-            yield f"{name}:error={error}:when={when}"
+    for faults in candidates:
+        yield from faults[:_FIRST_CALLS]
+        yield from faults[_FIRST_CALLS:][-1:]
 
 
 def inject_faults(
@@ -106,12 +106,14 @@ def inject_faults(
     first, to trigger the engine's deferred work.
     """
     for fault in _list_faults(context, names, error, large=large):
-        worker, directory, before = prepare_writer(context, NotApplicable)
-        with trace_syscalls(worker, fault, content=not large) as faulted:
+        worker, directory, before = prepare_writer(context, NotApplicable, fault)
+        with trace_syscalls(worker, content=not large) as faulted, fault.armed(directory):
             reply = _run_step(context, worker, large=large)
-        if (hit := next((call for call in faulted if call.is_injected), None)) is None:
-            raise NotVerifiable(f"the fault {fault} was never triggered")
-        yield FaultedCommit(worker, reply, directory, before, faulted, f"{hit} failed with {error}")
+        if not fault.hit:
+            raise NotVerifiable(
+                f"a commit's calls vary, so the fault '{fault}' was never triggered"
+            )
+        yield FaultedCommit(worker, reply, directory, before, faulted, str(fault))
         worker.close()
 
 

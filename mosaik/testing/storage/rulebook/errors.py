@@ -1,6 +1,7 @@
 """ERR rules: a store neither hides an operating system error nor loses data because of it."""
 
 import resource
+from contextlib import nullcontext
 from itertools import count
 from typing import Final
 
@@ -8,6 +9,7 @@ from mosaik.storage import Capability
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import write_tree
+from mosaik.testing.storage.harness.injector import Fault
 from mosaik.testing.storage.harness.reopen import read_tree
 from mosaik.testing.storage.harness.strace import (
     ALLOCATING_CALLS,
@@ -16,7 +18,7 @@ from mosaik.testing.storage.harness.strace import (
     Syscall,
     trace_syscalls,
 )
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.rulebook.error_injection import (
     STEP,
     FaultedCommit,
@@ -55,7 +57,7 @@ def _require_poisoned_commit(
         raise RuleViolation(
             f"after {commit.fault}: the poisoned store still serves reads: {observed}"
         )
-    if untrusted:  # In the same process: the fault may have hit the record of the failure, too.
+    if untrusted:
         commit.worker.request("close")
         commit.worker.open(commit.directory)
         if not any(commit.directory.rglob("*.sync-failure")):
@@ -98,11 +100,13 @@ def served_after_failed_sync(context: RuleContext) -> None:
 
 
 def _traced_read(
-    context: RuleContext, commit: FaultedCommit, *inject: str
+    context: RuleContext, commit: FaultedCommit, fault: Fault | None = None
 ) -> tuple[Observation, list[Syscall]]:
     """Open and read the store in a new process, which is then killed. Return its calls too."""
     reader = context.start_worker()
-    with trace_syscalls(reader, *inject) as calls:
+    if fault is not None:
+        fault.attach(reader)
+    with trace_syscalls(reader) as calls, fault.armed(commit.directory) if fault else nullcontext():
         observed = reader.read(context.seed, STEP, commit.directory)
         reader.kill()
     return observed, calls
@@ -262,18 +266,18 @@ def opening_fails_to_sync(context: RuleContext) -> None:
     for name in FAILING_SYNCS:
         for number in count(1):
             write_tree(tree, commit.directory)
-            if not _open_with_fault(context, commit, f"{name}:error=EIO:when={number}"):
+            if not _open_with_fault(context, commit, Fault(name, number, "EIO")):
                 break
             injected += 1
     if not injected:
         raise NotApplicable("opening the store makes no sync that could fail")
 
 
-def _open_with_fault(context: RuleContext, commit: FaultedCommit, fault: str) -> bool:
+def _open_with_fault(context: RuleContext, commit: FaultedCommit, fault: Fault) -> bool:
     """Open the store with a fault and then without it. Return False if the fault was not triggered."""
     minimum = commit.acknowledged
     served, opening = _traced_read(context, commit, fault)
-    if not any(call.is_injected for call in opening):
+    if not fault.hit:
         return False
     commit = commit._replace(fault=f"{commit.fault} and {fault}")
     replay = commit.replay().add_process(opening)

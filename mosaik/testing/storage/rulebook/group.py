@@ -5,7 +5,7 @@ from mosaik.storage import LogIdentity, Store
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries, assert_equal
 
 

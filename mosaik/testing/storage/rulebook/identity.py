@@ -6,7 +6,7 @@ from mosaik.errors import CorruptEntry, StorageError
 from mosaik.testing.storage.builders import make_entries
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import assert_entries
 from mosaik.testing.storage.workload import read_view
 
@@ -15,6 +15,7 @@ from mosaik.testing.storage.workload import read_view
 def one_opener(context: RuleContext) -> None:
     """While one process has a store open, opening it from another process raises `StorageLocked`
     immediately and has no effect. Closing the store or killing the process releases the lock.
+    A server has 5 seconds to do so.
     """
     log, expected = context.open_log(), make_entries(5)
     log.append(expected)

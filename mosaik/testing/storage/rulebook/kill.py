@@ -7,6 +7,7 @@ import random
 import signal
 import time
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -16,16 +17,16 @@ from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, write_tree
 from mosaik.testing.storage.harness.disk import CrashPoint
+from mosaik.testing.storage.harness.injector import KILL, Fault, faults_by_file
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.harness.replay import SyscallReplay
 from mosaik.testing.storage.harness.strace import (
     SYNCS,
     WRITES,
     Syscall,
-    call_numbers,
     trace_syscalls,
 )
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.worker.client import WorkerProcess
 from mosaik.testing.storage.workload import Observation, Workload
 
@@ -98,28 +99,24 @@ def _kill_at_every_call(context: RuleContext) -> None:
     writer, directory, _ = prepare_writer(context)
     writer.kill()
     before = read_tree(directory)
-
-    def commit(*inject: str) -> tuple[Sequence[Syscall], Sequence[str]]:
+    writer = context.open_in_worker(directory)
+    with trace_syscalls(writer, content=False) as calls:
+        writer.run(context.seed, TWO_LOG_STEP, 1)
+    writer.close()
+    kills = [*chain(*faults_by_file(calls, (*WRITES, *SYNCS), directory, KILL))]
+    for kill in kills:
         write_tree(before, directory)
-        worker = context.open_in_worker(directory)
-        with trace_syscalls(worker, *inject, content=False) as calls:
-            worker.send("run", context.seed, TWO_LOG_STEP, 1)
-            replies = worker.drain()
-            # Kill it before strace detaches, which it cannot do while threads are exiting.
-            worker.kill()
-        worker.close()
-        return calls, replies
-
-    calls, _ = commit()
-    killed = False
-    for (name, path), numbers in call_numbers(calls, (*WRITES, *SYNCS), directory).items():
-        for when in numbers:
-            _, replies = commit(f"{name}:signal=KILL:when={when}")
-            killed = killed or f"ack {TWO_LOG_STEP}" not in replies
-            at = f"killed at {name}({Path(path).name}) during a commit to two logs"
-            minimum = last_step(replies, "ack", TWO_LOG_STEP - 1)
-            expect_stored(context, directory, minimum, TWO_LOG_STEP, at)
-    if not killed:
+        writer = context.start_worker()
+        kill.attach(writer)
+        writer.open(directory)
+        with kill.armed(directory):
+            writer.send("run", context.seed, TWO_LOG_STEP, 1)
+            replies = writer.drain()
+        writer.close()
+        at = f"killed at {kill.hit or 'the end'} during a commit to two logs"
+        minimum = last_step(replies, "ack", TWO_LOG_STEP - 1)
+        expect_stored(context, directory, minimum, TWO_LOG_STEP, at)
+    if not any(kill.hit for kill in kills):
         raise NotVerifiable("a commit makes no call at which it could be killed")
 
 
@@ -203,25 +200,23 @@ def power_loss_after_kill(context: RuleContext) -> None:
     with trace_syscalls(writer, content=False) as calls:
         writer.run(context.seed, TWO_LOG_STEP, 1)
     writer.close()
-    syncs = [
-        (name, when)
-        for (name, _), numbers in call_numbers(calls, SYNCS, directory).items()
-        for when in numbers
-    ]
-    killed = [_kill_read_lose_power(context, f"{name}:signal=KILL:when={n}") for name, n in syncs]
+    kills = chain(*faults_by_file(calls, SYNCS, directory, KILL))
+    killed = [_kill_read_lose_power(context, kill) for kill in kills]
     if not any(killed):
         raise NotVerifiable("a commit makes no sync at which it could be killed")
 
 
 def prepare_writer(
-    context: RuleContext, error: type[NotVerifiable] = NotVerifiable
+    context: RuleContext, error: type[NotVerifiable] = NotVerifiable, fault: Fault | None = None
 ) -> tuple[WorkerProcess, Path, Sequence[Syscall]]:
     """Write the steps before `TWO_LOG_STEP`. Return the worker, the directory and the calls.
 
-    Raises `error` if the store has no local files.
+    Raises `error` if the store has no local files. `fault` is attached, but not armed.
     """
     directory = context.make_fast_directory("read")
     writer = context.start_worker()
+    if fault is not None:
+        fault.attach(writer)
     with trace_syscalls(writer) as calls:
         writer.open(directory)
         context.require_files(directory, error)
@@ -230,13 +225,14 @@ def prepare_writer(
     return writer, directory, calls
 
 
-def _kill_read_lose_power(context: RuleContext, kill: str) -> bool:
+def _kill_read_lose_power(context: RuleContext, kill: Fault) -> bool:
     """Kill a writer at a sync, commit in a new process, then cut the power. Return True if the kill fired."""
-    writer, directory, calls = prepare_writer(context)
+    writer, directory, calls = prepare_writer(context, fault=kill)
     seed, steps = context.seed, TWO_LOG_STEP
-    with trace_syscalls(writer, kill) as last_calls:
+    with trace_syscalls(writer) as last_calls, kill.armed(directory):
         writer.send("run", seed, steps, 1)
         replies = writer.drain()
+        # Kill it before strace detaches, which it cannot do while threads are exiting.
         writer.kill()
     reader = context.start_worker()
     with trace_syscalls(reader) as reading:
@@ -290,8 +286,8 @@ def killed_server(context: RuleContext) -> None:
             os.kill(pid, signal.SIGKILL)
         if not (context.backend.server or context.backend.kill_server()):
             raise NotVerifiable(
-                "the kit cannot kill the server; pass --server, or implement "
-                "BackendUnderTest.kill_server"
+                "the kit cannot kill the server; pass --server or --postgres, or use "
+                "BackendOnServer or BackendInContainer"
             )
         replies += writer.receive_until("ran", timeout=60)
         minimum, maximum = last_step(replies, "ack", step), last_step(replies, "begin", step)

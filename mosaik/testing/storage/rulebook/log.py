@@ -8,7 +8,7 @@ from mosaik.storage.engine import SEGMENT_SIZE
 from mosaik.testing.storage.builders import last_id_of, make_entries, make_hard_state
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.rulebook.assertions import (
     assert_entries,
 )

@@ -9,7 +9,7 @@ from typing import Final
 
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import RuleViolation
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.workload import Workload
 
 #: The number of sequences, and the number of steps in each.

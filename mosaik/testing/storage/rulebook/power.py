@@ -37,7 +37,7 @@ from mosaik.testing.storage.harness.strace import (
     synchronous_descriptors,
     trace_syscalls,
 )
-from mosaik.testing.storage.rule import Guarantee, rule
+from mosaik.testing.storage.registry import Guarantee, rule
 from mosaik.testing.storage.workload import HEAVY_STEPS
 
 #: The number of steps of the power workload, and the step after which the store is reopened.

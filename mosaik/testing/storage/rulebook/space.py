@@ -16,7 +16,7 @@ from mosaik.storage import GroupLog
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
-from mosaik.testing.storage.rule import rule
+from mosaik.testing.storage.registry import rule
 
 _MIB: Final = 1 << 20
 #: The size of an entry, and the number of entries that make up about a mebibyte.

@@ -24,7 +24,7 @@ from weakref import WeakKeyDictionary, finalize
 import msgspec
 
 from mosaik.testing.storage.backend import BackendUnderTest
-from mosaik.testing.storage.errors import RuleViolation
+from mosaik.testing.storage.errors import NotVerifiable, RuleViolation
 from mosaik.testing.storage.worker import MAX_PACKET_SIZE
 from mosaik.testing.storage.worker.launcher import Place
 from mosaik.testing.storage.workload import Observation
@@ -113,8 +113,8 @@ class WorkerProcess:
         self.call("open", *self.place(directory))
 
     def try_open(self, directory: Path) -> str:
-        """Open the store for a directory, and return `opened` or the error."""
-        return self.request("open", *self.place(directory))
+        """Open the store for a directory, and return `opened` or the error. Do not wait for a lock."""
+        return self.request("try_open", *self.place(directory))
 
     def try_step(self, seed: int, step: int) -> str:
         """Commit one workload step, and return its `ack` or `failed` reply."""
@@ -137,6 +137,16 @@ class WorkerProcess:
         """Open the store unless the worker already has, and match it against steps up to `limit`."""
         reply = self.request("read", seed, limit, *self.place(directory), timeout=timeout)
         return msgspec.json.decode(reply.removeprefix("read "), type=Observation)
+
+    def intercept(self, name: str) -> int:
+        """Return a seccomp listener for the worker's system calls of this name."""
+        self.send("intercept", name)
+        self._channel.settimeout(REPLY_TIMEOUT)
+        reply, descriptors, _, _ = socket.recv_fds(self._channel, MAX_PACKET_SIZE, 1)
+        if not descriptors:
+            reason = reply.decode().removeprefix("untyped ")
+            raise NotVerifiable(f"faults cannot be injected here: {reason}")
+        return descriptors[0]
 
     def wait_readable(self, seconds: float) -> None:
         """Wait at most `seconds` for a reply, without receiving it."""

@@ -6,7 +6,6 @@ are traced and killed together, so the rules treat the pair like an embedded eng
 replaced by a crash state or corrupted, and the next open recovers from them.
 """
 
-import ctypes
 import shlex
 import signal
 import socket
@@ -18,18 +17,19 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mosaik._util.fs import sync_directory
+from mosaik._util.prctl import PARENT_DEATH_SIGNAL, PTRACER, prctl
 from mosaik.config import Config
-from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import read_keys, using_keys
 from mosaik.storage import Store, open_storage
 
-_PR_SET_PDEATHSIG: Final = 1
-_PR_SET_PTRACER: Final = 0x59616D61
 #: Seconds for a server to start or to stop, and between two checks.
 _TIMEOUT: Final = 8.0
 _POLL_INTERVAL: Final = 0.005
 #: Seconds for which a server that accepts connections may still be recovering its data.
 _RECOVERY_TIMEOUT: Final = 3.0
+#: Seconds for a server to free the lock of a client that has gone. It first ends the running statement.
+_LOCK_TIMEOUT: Final = 5.0
 
 
 class Place(NamedTuple):
@@ -41,20 +41,14 @@ class Place(NamedTuple):
     port: int = 0
 
 
-def prctl(option: int, value: int) -> None:
-    """Set an option of this process, if the system has it."""
-    with suppress(OSError, AttributeError):
-        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
-
-
 def allow_tracing() -> None:
     """Let strace attach to this process even if Yama restricts tracing to ancestors."""
-    prctl(_PR_SET_PTRACER, -1)
+    prctl(PTRACER, -1)
 
 
 def _prepare_server_process() -> None:
     allow_tracing()
-    prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)  # Leave no server behind if the kit is killed.
+    prctl(PARENT_DEATH_SIGNAL, signal.SIGKILL)  # Leave no server behind if the kit is killed.
 
 
 def _is_listening(port: int) -> bool:
@@ -86,15 +80,24 @@ class Launcher:
         is_local = place in self._servers or "://" not in place.url or place.directory in place.url
         return place.directory if is_local else None
 
-    def open(self, place: Place, peer: bytes) -> Store:
+    def open(self, place: Place, peer: bytes, *, wait_for_lock: bool = True) -> Store:
+        """Open a store, once its server has recovered and has ended the previous client's session."""
         data_dir = self.prepare(place)
-        server, deadline = self._servers.get(place), time.monotonic() + _RECOVERY_TIMEOUT
-        with using_keys(self._keys):
-            while server and server.poll() is None and time.monotonic() < deadline:
-                with suppress(StorageUnavailable):
+        server = self._servers.get(place)
+        is_on_server = server is not None or data_dir is None
+        started = time.monotonic()
+        while True:
+            try:
+                with using_keys(self._keys):
                     return open_storage(place.url, peer=peer, data_dir=data_dir)
-                time.sleep(_POLL_INTERVAL)  # Only a retry shows that it has recovered.
-            return open_storage(place.url, peer=peer, data_dir=data_dir)
+            except (StorageLocked, StorageUnavailable) as error:
+                if isinstance(error, StorageLocked):
+                    timeout = _LOCK_TIMEOUT if wait_for_lock and is_on_server else 0
+                else:
+                    timeout = _RECOVERY_TIMEOUT if server and server.poll() is None else 0
+                if time.monotonic() - started >= timeout:
+                    raise
+            time.sleep(_POLL_INTERVAL)  # Only a retry shows either.
 
     def _start(self, place: Place) -> None:
         # In a directory of its own, the server does not profit from the node's directory syncs.

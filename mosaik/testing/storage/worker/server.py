@@ -23,21 +23,21 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik._util.prctl import CHILD_SUBREAPER, prctl
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, examine_storage
 from mosaik.storage.registry import load_plugin
 from mosaik.testing.storage.backend import PEER
 from mosaik.testing.storage.builders import make_entries, make_identity
-from mosaik.testing.storage.worker import MAX_PACKET_SIZE
-from mosaik.testing.storage.worker.launcher import Launcher, Place, allow_tracing, prctl
+from mosaik.testing.storage.worker import MAX_PACKET_SIZE, seccomp
+from mosaik.testing.storage.worker.launcher import Launcher, Place, allow_tracing
 from mosaik.testing.storage.workload import (
     LOG_NAMES,
     Workload,
     observe,
 )
 
-_PR_SET_CHILD_SUBREAPER: Final = 36
 _UNPRIVILEGED_ID: Final = 65534
 #: Seconds that a forked child has to exit before it is considered hung and killed.
 _CHILD_EXIT_TIMEOUT: Final = 8.0
@@ -97,6 +97,11 @@ class WorkerLoop:
         store = self._store or self._open(Place(*place))
         self._logs = [store.log(make_identity(name)) for name in LOG_NAMES]
         self._reply("opened")
+
+    def do_try_open(self, *place: Any) -> None:
+        """Like `do_open`, but do not wait for a lock."""
+        self._store = self._store or self._launcher.open(Place(*place), PEER, wait_for_lock=False)
+        self.do_open(*place)
 
     def do_run(self, seed: int | str, first: int, count: int) -> None:
         """Commit workload steps, stopping at the first failure.
@@ -214,6 +219,12 @@ class WorkerLoop:
         allow_tracing()
         self._reply("traceable")
 
+    def do_intercept(self, name: str) -> None:
+        """Let the kit decide the system calls of this name. Reply `intercepted`, with the listener."""
+        listener = seccomp.intercept(name)
+        socket.send_fds(self._channel, [b"intercepted"], [listener])
+        os.close(listener)
+
     def do_descriptors(self, count: int) -> None:
         """Limit the process to `count` more open files. Reply `limited`."""
         free = os.dup(self._channel.fileno())
@@ -291,7 +302,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     # The parent stops this process by closing the socket.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    prctl(_PR_SET_CHILD_SUBREAPER, 1)  # Adopt the servers of dead workers, to wait for their exit.
+    prctl(CHILD_SUBREAPER, 1)  # Adopt the servers of dead workers, to wait for their exit.
     logging.disable()
     ForkServer(socket.socket(fileno=os.dup(0))).serve()
 

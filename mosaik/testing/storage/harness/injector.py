@@ -1,0 +1,120 @@
+"""Fail exactly one system call on a store's files, or kill the process that makes it.
+
+Theory of operation
+-------------------
+strace can inject faults, but counts calls per thread. It cannot reach the second sync of a commit if
+another thread made the first, as happens with a thread pool, a server, or the node's own watermark.
+
+Instead, a worker installs a seccomp filter before it opens the store, and its threads and its server
+inherit that. The kernel then holds each call of one name until a thread of the kit has decided it.
+That thread has a single count, in which only the store's files take part. strace sees an ordinary
+call that fails.
+"""
+
+import errno
+import os
+import select
+import signal
+from collections import Counter, defaultdict
+from collections.abc import Collection, Generator, Iterable, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from threading import Lock, Thread
+from typing import Final
+
+from mosaik.testing.storage.harness.strace import Syscall
+from mosaik.testing.storage.worker import seccomp
+from mosaik.testing.storage.worker.client import WorkerProcess
+
+KILL: Final = "SIGKILL"
+_WITHOUT_DESCRIPTOR: Final = ("msync", "sync")
+
+
+class Fault:
+    """A fault for one worker, in its call `number` of this `name`, counted from 1.
+
+    ``effect`` is the name of an errno, or `KILL`. ``hit`` describes the call once it has been made.
+    """
+
+    def __init__(self, name: str, number: int, effect: str) -> None:
+        self._name = name
+        self._remaining = number
+        self._effect = effect
+        self._directory: Path | None = None
+        self._lock = Lock()
+        self.hit = ""
+
+    def attach(self, worker: WorkerProcess) -> None:
+        """Prepare a worker that has not opened its store yet."""
+        listener = worker.intercept(self._name)
+        Thread(target=self._serve, args=[listener], name="mosaik fault", daemon=True).start()
+
+    @contextmanager
+    def armed(self, directory: Path) -> Generator[None]:
+        """Count the calls on the files in a directory during a `with` block."""
+        self._directory = directory
+        try:
+            yield
+        finally:
+            with self._lock:  # The worker may reply before `hit` is set.
+                self._directory = None
+
+    def _serve(self, listener: int) -> None:
+        poller = select.poll()
+        poller.register(listener, select.POLLIN)
+        try:
+            while not poller.poll()[0][1] & select.POLLHUP:
+                # An interrupted call is not counted, because it is made again.
+                with suppress(FileNotFoundError, ProcessLookupError, InterruptedError):
+                    call = seccomp.receive(listener)
+                    with self._lock:
+                        self._decide(listener, call)
+        finally:
+            os.close(listener)
+
+    def _decide(self, listener: int, call: seccomp.HeldCall) -> None:
+        path = self._counted_path(call)
+        if path is None:
+            seccomp.respond(listener, call)
+            return
+        if self._remaining > 1:
+            seccomp.respond(listener, call)
+            self._remaining -= 1
+            return
+        if self._effect == KILL:
+            os.kill(call.thread, signal.SIGKILL)
+        else:
+            seccomp.respond(listener, call, getattr(errno, self._effect))
+        self.hit = f"{self._name}({Path(path).name})"
+
+    def _counted_path(self, call: seccomp.HeldCall) -> str | None:
+        if self._directory is None or self.hit:
+            return None
+        if self._name in _WITHOUT_DESCRIPTOR:
+            return ""
+        try:
+            path = os.readlink(f"/proc/{call.thread}/fd/{call.first_argument}")
+        except OSError:
+            return None
+        return path if Path(path).is_relative_to(self._directory) else None
+
+    def __str__(self) -> str:
+        return f"{self.hit or self._name} failed with {self._effect}"
+
+
+def faults_by_file(
+    calls: Iterable[Syscall], names: Collection[str], directory: Path, effect: str
+) -> Collection[Sequence[Fault]]:
+    """Return a fault for each of these calls on a store's files, grouped by call name and path.
+
+    `calls` must come from a run without faults.
+    """
+    counts: Counter[str] = Counter()
+    faults: defaultdict[tuple[str, str], list[Fault]] = defaultdict(list)
+    for call in (each for each in calls if each.name in names):
+        path = call.descriptors[0].path if call.descriptors else ""
+        if call.name in _WITHOUT_DESCRIPTOR or Path(path).is_relative_to(directory):
+            counts[call.name] += 1
+            if call.result >= 0:
+                faults[call.name, path].append(Fault(call.name, counts[call.name], effect))
+    return faults.values()

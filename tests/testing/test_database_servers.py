@@ -1,0 +1,138 @@
+"""Servers that a test kills: a local process, a container on a fake engine, and one on Docker."""
+
+import os
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import psycopg
+import pytest
+from testcontainers.core.config import ConnectionMode, testcontainers_config
+from testcontainers.core.container import DockerContainer
+
+from mosaik.errors import ConfigError, StorageUnavailable
+from mosaik.testing import ContainerServer, postgres_server
+from mosaik.testing.servers import postgres
+from mosaik.testing.storage import BackendInContainer, RuleOutcome
+from tests.docs.pages import DOCS, files
+from tests.processes.test_containers import fake_docker
+from tests.testing.storage.test_servers import run
+
+__all__ = ["fake_docker"]
+
+PAGE = DOCS / "how-to" / "test-with-a-database-server.md"
+URL = "postgresql://postgres:{password}@{host}:{port}/postgres"
+
+
+@pytest.fixture(params=["process", "fake", "docker"])
+def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("MOSAIK_TEST_SERVERS", raising=False)
+    if request.param == "docker":
+        if not postgres._has_docker():
+            pytest.skip("no Docker engine is available")
+        return
+    try:
+        postgres._find_programs()
+    except ConfigError as error:
+        pytest.skip(str(error))
+    if request.param == "process":
+        monkeypatch.setenv("MOSAIK_TEST_SERVERS", "process")
+    else:
+        request.getfixturevalue("fake_docker")
+        monkeypatch.setattr(testcontainers_config, "tc_host_override", "127.0.0.1")
+        mode = ConnectionMode.docker_host
+        monkeypatch.setattr(testcontainers_config, "connection_mode_override", mode)
+
+
+@pytest.mark.slow_variants
+def test_killed_server_returns_at_its_address_after_crash_recovery(kind: None) -> None:
+    with postgres_server() as server:
+        assert isinstance(server, ContainerServer) is ("MOSAIK_TEST_SERVERS" not in os.environ)
+        url = server.url(URL)
+        with psycopg.connect(url, autocommit=True) as db:
+            db.execute("CREATE TABLE kept AS SELECT 1")
+            db.execute("CREATE UNLOGGED TABLE lost AS SELECT 2")  # It would survive a shutdown.
+            server.kill()
+            server.kill()
+            with pytest.raises(psycopg.OperationalError):
+                db.execute("SELECT 1")
+        with ThreadPoolExecutor() as short_lived:
+            short_lived.submit(server.start).result()
+        server.start()
+        with psycopg.connect(url) as db:
+            assert db.execute("TABLE kept UNION TABLE lost").fetchall() == [(1,)]
+    server.close()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((server.host, server.port))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["process"], indirect=True)
+def test_server_with_unknown_setting_reports_its_output(kind: None) -> None:
+    with pytest.raises(StorageUnavailable, match="fsink"), postgres_server({"fsink": "on"}):
+        pass
+
+
+def test_unknown_kind_of_server_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MOSAIK_TEST_SERVERS", "docker")
+    with pytest.raises(ConfigError, match="container or process"):
+        postgres_server()
+
+
+@pytest.mark.usefixtures("fake_docker")
+def test_container_that_is_started_or_has_no_port_is_refused() -> None:
+    with DockerContainer("python:3") as container:
+        with pytest.raises(ConfigError, match="exposes no port"):
+            ContainerServer(container)
+        with pytest.raises(ConfigError, match="has been started"):
+            ContainerServer(container.with_exposed_ports(1))
+
+
+@pytest.fixture
+def package(tmp_path: Path) -> Path:
+    """The files of the guide."""
+    for name, text in files(PAGE).items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    return tmp_path
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["fake", "docker"], indirect=True)
+def test_kit_fails_store_whose_container_loses_commits(
+    kind: None, package: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = (package / "mosaik_storage_pg.py").read_text()
+    (package / "unlogged.py").write_text(store.replace("CREATE TABLE", "CREATE UNLOGGED TABLE"))
+    monkeypatch.setattr(sys, "path", [str(package), *sys.path])
+    monkeypatch.setenv("PGPASSWORD", password := os.urandom(8).hex())
+    container = DockerContainer(
+        "postgres:16", command="postgres", env={"POSTGRES_PASSWORD": password}, ports=[5432]
+    )
+    url = "python://postgres@{host}:{port}/postgres?class=unlogged:PgStore&name={name}"
+    backend = BackendInContainer(url, container)
+    with backend.database:
+        result = run("KILL-04", backend)
+    assert result.outcome is RuleOutcome.FAILED
+    assert "the state of step 0" in result.detail
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["process"], indirect=True)
+def test_installed_package_of_the_guide_survives_its_killed_server(
+    kind: None, package: Path
+) -> None:
+    install = "pip install --quiet --no-index --no-deps --no-build-isolation --target site ."
+    subprocess.run([sys.executable, "-m", *install.split()], cwd=package, check=True)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-k", "KILL-04 or killed_database"],
+        cwd=package,
+        env={**os.environ, "PYTHONPATH": str(package / "site")},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout
+    assert "2 passed" in done.stdout
