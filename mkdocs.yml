@@ -22,17 +22,21 @@ theme:
       scheme: slate
       primary: indigo
 
+hooks: [tests/docs/anchors.py]
+
 plugins:
   - search
   - mkdocstrings:
       handlers:
         python:
           options:
+            extensions: [tests/docs/blocking_members.py]
             filters: public
             inherited_members: true
             merge_init_into_class: true
             members_order: [__all__, source]
             separate_signature: true
+            show_if_no_docstring: true
             show_root_heading: true
             show_signature_annotations: true
             show_source: false
@@ -73,6 +77,7 @@ nav:
           - how-to/rotate-the-group-key.md
       - Test:
           - how-to/test-crash-recovery.md
+          - how-to/test-with-a-database-server.md
           - how-to/check-linearizability.md
       - Operate:
           - how-to/deploy.md

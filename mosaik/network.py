@@ -18,6 +18,7 @@ import msgspec
 from mosaik._util.validation import check_node_name
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import Discovery, DiscoveryConfig
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.discovery.mdns import Mdns, require_mdns
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
 from mosaik.errors import ConfigError, NetworkError
@@ -352,7 +353,7 @@ class Network:
             transport = self._make_transport(identity.secret, self.network_id)
             undo.push_async_callback(transport.close)
             await transport.start(self._handlers.dispatch)
-            discovery = Discovery(
+            discovery = DiscoveryService(
                 identity.secret,
                 self.network_id,
                 transport,
@@ -588,7 +589,7 @@ class _Running:
 
     identity: Identity
     transport: Transport
-    discovery: Discovery
+    discovery: DiscoveryService
     tickets: NodeTickets | None
     monitoring_address: str | None
     etcd: EtcdServer | None

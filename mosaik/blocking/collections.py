@@ -203,21 +203,25 @@ class Dict(DictReader[K, V], MutableMapping[K, V]):
         self.pop(key)
 
     def update(self, other: Any = (), /, **named: V) -> None:
+        """Insert the items of a mapping or an iterable, and the keywords, as `extend` does."""
         items: Any = dict(other, **named)
         self.extend(items)
 
     def pop(self, key: K, default: U = _MISSING) -> V | U:
+        """Remove a key and return its value. If it is absent, return `default` or raise `KeyError`."""
         value = self._write(table.Put(unwrap(self)._keys.probe(key), None))
         if value is None and default is _MISSING:
             raise KeyError(key)
         return default if value is None else unwrap(self)._values.decode(value)
 
     def popitem(self) -> tuple[K, V]:
+        """Remove and return the newest item. Raise `KeyError` if the map is empty."""
         if (item := self._write(table.PopLast())) is None:
             raise KeyError(f"{self.name!r} is empty")
         return unwrap(self)._keys.decode(item[0]), unwrap(self)._values.decode(item[1])
 
     def setdefault(self, key: K, default: Any = None) -> V:
+        """Atomically insert `default` unless the key is present, and return the key's value."""
         keys, values = unwrap(self)._keys, unwrap(self)._values
         return values.decode(
             self._write(table.SetDefault(keys.encode(key), values.encode(default)))

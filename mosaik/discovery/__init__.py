@@ -8,8 +8,8 @@ the entry point.
 from mosaik.discovery.catalog import Catalog
 from mosaik.discovery.config import DiscoveryConfig
 from mosaik.discovery.dialer import BootstrapStatus
-from mosaik.discovery.discovery import Discovery
 from mosaik.discovery.events import Events, PeerDeparted, PeerDiscovered, PeerEvent, PeerUpdated
+from mosaik.discovery.interface import Discovery
 
 __all__ = [
     "BootstrapStatus",

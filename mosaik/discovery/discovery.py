@@ -23,6 +23,7 @@ from mosaik.discovery.events import (
 )
 from mosaik.discovery.gossip import Gossip
 from mosaik.discovery.gossip_peer import GossipPeer
+from mosaik.discovery.interface import Discovery
 from mosaik.discovery.mdns import Mdns
 from mosaik.discovery.subscribers import Subscribers
 from mosaik.discovery.wire import PROTOCOL, SignedDeparture
@@ -50,8 +51,8 @@ def _wall_clock_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class Discovery:
-    """A node's view of its network. `mosaik.Network` creates and starts it.
+class DiscoveryService(Discovery):
+    """`Discovery`, with the methods that groups and streams use. `mosaik.Network` creates and starts it.
 
     Args:
         secret: The node's secret key.
@@ -122,15 +123,12 @@ class Discovery:
         self._closed = False
 
     def me(self) -> PeerEntry:
-        """Return this node's entry, as its peers receive it."""
         return self._table.local.entry
 
     def catalog(self) -> Catalog:
-        """Return an immutable snapshot of all known peers."""
         return self._table.snapshot()
 
     def neighbours(self) -> tuple[PeerId, ...]:
-        """Return the peers with which this node currently has a gossip link."""
         return tuple(self._gossip.neighbours)
 
     @property
@@ -142,7 +140,6 @@ class Discovery:
         return self._gossip.rejoins
 
     def bootstrap_status(self) -> BootstrapStatus:
-        """Return the node's progress in reaching its bootstrap addresses."""
         status = self._dialer.status(self._gossip.neighbours)
         if self._mdns is None:
             return status
@@ -150,24 +147,15 @@ class Discovery:
         return status._replace(is_searching=self._mdns.is_waiting or is_dialling, uses_mdns=True)
 
     def events(self) -> Events:
-        """Return an asynchronous iterator over the peer events that occur from now on."""
         events = Events(self._config.events_backlog, self._event_readers)
         if self._closed:
             events.close()
         return events
 
     def subscribe(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
-        """Call `callback` with the id of each peer whose entry is added, renewed or removed.
-
-        `catalog` already shows the change. The result is a function that unsubscribes.
-        """
         return self._subscribers.add(callback)
 
     def watch(self, callback: Callable[[Catalog], None]) -> Callable[[], None]:
-        """Call `callback` with the catalog after it changes. Return a function that unsubscribes.
-
-        Changes to this node's entry count too. There is at most one call per iteration of the event loop.
-        """
         return self._watchers.add(callback)
 
     def add_groups(self, *groups: Digest) -> None:
@@ -186,22 +174,12 @@ class Discovery:
         self._revise(streams=announcements)
 
     def add_tags(self, *tags: Digest) -> None:
-        """Add tags to this node's entry. Peers find it with `Catalog.tagged`."""
         self._revise_set("tags", self.me().tags.union(tags))
 
     def remove_tags(self, *tags: Digest) -> None:
-        """Remove tags from this node's entry."""
         self._revise_set("tags", self.me().tags.difference(tags))
 
     def add_ticket(self, ticket: Ticket) -> bool:
-        """Add or refresh a ticket in this node's entry. Return False if the entry already had it.
-
-        Expired JSON Web Tokens are dropped. If the entry is full, tickets that no group needs any
-        more are dropped too; see `mosaik.tickets.refresh`.
-
-        Raises:
-            CodecError: The entry is full and no ticket can be dropped. The entry is unchanged.
-        """
         me = self.me()
         if ticket in me.tickets:
             return False
@@ -219,28 +197,15 @@ class Discovery:
                 kept.discard(droppable.pop(0))
 
     def remove_ticket(self, id_: bytes) -> bool:
-        """Remove the ticket whose `Ticket.id` is `id_`. Return True if it was present.
-
-        Raises:
-            ConfigError: `id_` is not an id.
-        """
         untyped: Any = id_
         if not isinstance(untyped, bytes):  # Returning False would leave the ticket in force.
             raise ConfigError(f"remove_ticket() takes ticket.id, not {type(id_).__name__}")
         return self._set_tickets(ticket for ticket in self.me().tickets if ticket.id != id_)
 
     def remove_tickets_of(self, class_: bytes) -> bool:
-        """Remove all tickets of a class. Return True if there were any."""
         return self._set_tickets(ticket for ticket in self.me().tickets if ticket.class_ != class_)
 
     def replace_ticket(self, ticket: Ticket) -> bool:
-        """Atomically replace all tickets of the ticket's class.
-
-        Peers never see a gap. The result is True if the entry changed.
-
-        Raises:
-            CodecError: The ticket does not fit. The entry is unchanged.
-        """
         others = {other for other in self.me().tickets if other.class_ != ticket.class_}
         return self._set_tickets({*others, ticket})
 
@@ -252,7 +217,6 @@ class Discovery:
         return True
 
     def feed(self, signed: SignedPeerEntry) -> bool:
-        """Add an entry that a verified member sent over a bond. Return True if the catalog changed."""
         is_new = self._gossip.accept_entry(signed).is_accepted
         current = self._table.get(signed.entry.peer)
         if current is not None and not current.entry.groups.isdisjoint(self.me().groups):
@@ -295,11 +259,6 @@ class Discovery:
         return (hint for hint in hints if hint[0] not in self.catalog())
 
     async def dial(self, *addresses: str) -> None:
-        """Dial each address and make the node there a neighbour.
-
-        Raises:
-            DialError: None of the addresses could be reached.
-        """
         errors: list[DialError] = []
         for address in addresses:
             try:
@@ -310,11 +269,6 @@ class Discovery:
             raise errors[0]
 
     async def sync_with(self, address: str) -> None:
-        """Exchange catalogs with the node at an address, and wait until its catalog has arrived.
-
-        Raises:
-            DialError: The node did not answer within `dial_timeout`, or the link closed first.
-        """
         try:
             async with asyncio.timeout(self._config.dial_timeout):
                 await self._pull_from(address)

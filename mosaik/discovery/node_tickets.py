@@ -7,7 +7,7 @@ from typing import Final
 
 from mosaik._util.secret_file import KeyFile
 from mosaik.config import GroupSection
-from mosaik.discovery.discovery import Discovery
+from mosaik.discovery.interface import Discovery
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets import Jwt, Ticket, load_verifying_key

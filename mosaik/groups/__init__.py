@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from mosaik._util.lazy import import_lazily
 
 if TYPE_CHECKING:
-    from mosaik.groups.bonds.bond import Bond, Bonds, BondTermination
+    from mosaik.groups.bonds.interface import Bond, Bonds, BondTermination
     from mosaik.groups.builder import KeyStage, MachineStage, StorageStage
     from mosaik.groups.config import (
         ConsensusConfig,
@@ -95,9 +95,9 @@ __all__ = [
 _HOMES = {
     "ActivityReport": "mosaik.groups.status",
     "AppliedRange": "mosaik.groups.results",
-    "Bond": "mosaik.groups.bonds.bond",
-    "BondTermination": "mosaik.groups.bonds.bond",
-    "Bonds": "mosaik.groups.bonds.bond",
+    "Bond": "mosaik.groups.bonds.interface",
+    "BondTermination": "mosaik.groups.bonds.interface",
+    "Bonds": "mosaik.groups.bonds.interface",
     "ConsensusConfig": "mosaik.groups.config",
     "ConsensusConfigBuilder": "mosaik.groups.config",
     "Consistency": "mosaik.groups.results",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import partial
-from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Literal, Self, TypedDict, Unpack
 
 import msgspec
 
@@ -18,8 +18,6 @@ from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, GroupSettings, KeyL
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import Expiration
 from mosaik.tickets.validator import TicketValidator, signature_of, valid_until
-
-T = TypeVar("T")
 
 _GROUP_ID: Final = b"mosaik group id 2"
 _FAMILY: Final = b"mosaik group family 1"
@@ -382,21 +380,6 @@ class ConsensusConfig:
         )
 
 
-class _Setter(Generic[T]):
-    """A method of the builder that sets the parameter after which it is named."""
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name.removeprefix("with_")
-
-    def __get__(self, builder: Any, owner: object = None) -> Callable[[T], ConsensusConfigBuilder]:
-        def setter(value: T) -> ConsensusConfigBuilder:
-            settings = {**dict(builder._settings), self._name: value}
-            return ConsensusConfigBuilder(tuple(sorted(settings.items())))
-
-        setter.__doc__ = f"Set ``{self._name}``; see `ConsensusConfig`."
-        return setter
-
-
 @dataclass(frozen=True, slots=True)
 class ConsensusConfigBuilder:
     """A builder for `ConsensusConfig`. Get one from `ConsensusConfig.builder`.
@@ -408,22 +391,73 @@ class ConsensusConfigBuilder:
 
     _settings: tuple[tuple[str, object], ...] = ()
 
-    with_heartbeat_interval = _Setter[Seconds]()
-    with_heartbeat_jitter = _Setter[Seconds]()
-    with_max_missed_heartbeats = _Setter[int]()
-    with_election_timeout = _Setter[Seconds]()
-    with_election_timeout_jitter = _Setter[Seconds]()
-    with_bootstrap_delay = _Setter[Seconds]()
-    with_forward_timeout = _Setter[Seconds]()
-    with_query_timeout = _Setter[Seconds]()
-    with_bootstrap_expect = _Setter[int]()
-    with_max_voters = _Setter[int]()
-    with_max_idempotency_keys = _Setter[int]()
-    with_idempotency_period = _Setter[Seconds]()
-    with_dead_voter_timeout = _Setter[Seconds]()
-    with_on_state_loss = _Setter[Literal["block", "reset"]]()
-    with_auto_upgrade = _Setter[bool]()
-    with_allow_unserved_logs = _Setter[bool]()
+    def with_heartbeat_interval(self, value: Seconds) -> Self:
+        """Set the interval between heartbeats of an idle leader, and of an idle bond."""
+        return self._with(heartbeat_interval=value)
+
+    def with_heartbeat_jitter(self, value: Seconds) -> Self:
+        """Set the largest random amount subtracted from a bond's heartbeat interval."""
+        return self._with(heartbeat_jitter=value)
+
+    def with_max_missed_heartbeats(self, value: int) -> Self:
+        """Set the number of consecutive silent intervals that ends a bond."""
+        return self._with(max_missed_heartbeats=value)
+
+    def with_election_timeout(self, value: Seconds) -> Self:
+        """Set the minimum time without a leader before a voter campaigns."""
+        return self._with(election_timeout=value)
+
+    def with_election_timeout_jitter(self, value: Seconds) -> Self:
+        """Set the largest random amount added to the election timeout."""
+        return self._with(election_timeout_jitter=value)
+
+    def with_bootstrap_delay(self, value: Seconds) -> Self:
+        """Set how long a node without a log looks for a cluster before it bootstraps one."""
+        return self._with(bootstrap_delay=value)
+
+    def with_forward_timeout(self, value: Seconds) -> Self:
+        """Set how long a command waits for a leader, and for that leader's reply."""
+        return self._with(forward_timeout=value)
+
+    def with_query_timeout(self, value: Seconds) -> Self:
+        """Set how long a strong query may take."""
+        return self._with(query_timeout=value)
+
+    def with_bootstrap_expect(self, value: int) -> Self:
+        """Set the number of nodes that must meet before the group bootstraps."""
+        return self._with(bootstrap_expect=value)
+
+    def with_max_voters(self, value: int) -> Self:
+        """Set the largest number of voters. Further members are learners."""
+        return self._with(max_voters=value)
+
+    def with_max_idempotency_keys(self, value: int) -> Self:
+        """Set how many idempotency keys the group remembers before it refuses new ones."""
+        return self._with(max_idempotency_keys=value)
+
+    def with_idempotency_period(self, value: Seconds) -> Self:
+        """Set how long an idempotency key is remembered."""
+        return self._with(idempotency_period=value)
+
+    def with_dead_voter_timeout(self, value: Seconds) -> Self:
+        """Set how long a voter may be silent before the leader replaces it with a learner."""
+        return self._with(dead_voter_timeout=value)
+
+    def with_on_state_loss(self, value: Literal["block", "reset"]) -> Self:
+        """Set what a volatile group does when a majority of its voters has lost the log."""
+        return self._with(on_state_loss=value)
+
+    def with_auto_upgrade(self, value: bool) -> Self:
+        """Set whether a newer machine version comes into force once every member runs it."""
+        return self._with(auto_upgrade=value)
+
+    def with_allow_unserved_logs(self, value: bool) -> Self:
+        """Set whether this node bootstraps beside a related log whose group it has not joined."""
+        return self._with(allow_unserved_logs=value)
+
+    def _with(self, **changes: Unpack[_Arguments]) -> Self:
+        settings = {**dict(self._settings), **changes}
+        return type(self)(tuple(sorted(settings.items())))
 
     def build(self) -> ConsensusConfig:
         """Return the configuration with these settings, and defaults for the others.

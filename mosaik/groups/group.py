@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
 from mosaik._util.loops import require_loop
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
-from mosaik.groups.bonds.bond import Bonds
+from mosaik.groups.bonds.interface import Bonds
 from mosaik.groups.clients.operations import finish_key_rotation
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
 from mosaik.groups.key import GroupKey

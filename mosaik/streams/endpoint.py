@@ -22,7 +22,7 @@ from typing import Any, Final, Literal
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.pacing import Budget
-from mosaik.discovery import Discovery
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.errors import DialError, InvalidTicket, LinkClosed, MosaikError, StreamClosed
 from mosaik.groups.key_uses import KeyUse, KeyUses
 from mosaik.groups.results import Watch
@@ -49,7 +49,7 @@ log = logging.getLogger("mosaik.streams")
 class StreamNode:
     """What the producers and consumers of one node share."""
 
-    def __init__(self, discovery: Discovery, key_uses: KeyUses) -> None:
+    def __init__(self, discovery: DiscoveryService, key_uses: KeyUses) -> None:
         self.key_uses: Final = key_uses
         self.discovery: Final = discovery
         self.peer: Final = discovery.me().peer

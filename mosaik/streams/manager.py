@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.validation import check_name
-from mosaik.discovery import Discovery
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_uses import KeyUses
@@ -36,7 +36,7 @@ class Streams:
     """
 
     def __init__(
-        self, discovery: Discovery, validators: Sequence[TicketValidator], key_uses: KeyUses
+        self, discovery: DiscoveryService, validators: Sequence[TicketValidator], key_uses: KeyUses
     ) -> None:
         node = self._node = StreamNode(discovery, key_uses)
         self._validators = tuple(validators)

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from mosaik.discovery import Discovery, DiscoveryConfig
+from mosaik.discovery import DiscoveryConfig
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.discovery.wire import PROTOCOL, Message, codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
@@ -41,11 +42,11 @@ class Node:
         self.address_book = address_book
         self.settings = settings
         self.transport: MemoryTransport = net.hub.bind(secret, NETWORK)
-        self.discovery: Discovery
+        self.discovery: DiscoveryService
 
     async def start(self, bootstrap: Iterable[str], now_ms: Callable[[], int]) -> None:
         await self.transport.start(lambda link: self.discovery.accept(link))
-        self.discovery = Discovery(
+        self.discovery = DiscoveryService(
             self.secret,
             NETWORK,
             self.transport,

@@ -16,6 +16,7 @@ from mosaik.errors import DialCause, DialError
 from mosaik.primitives.peer import SecretKey
 from mosaik.testing import free_ports
 from mosaik.transport import resolver
+from tests.internals import discovery_of
 from tests.waiting import until
 
 
@@ -65,7 +66,7 @@ async def test_wrong_peer_is_a_warning_and_own_bootstrap_address_is_not(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with Network("test") as one, Network("test") as two:
-        dial = one.discovery().dial_logged
+        dial = discovery_of(one).dial_logged
         with pytest.raises(DialError) as own:
             await dial(one.addresses[0], "x", None, timeout=10)
         assert (own.value.cause, warnings(caplog)) == (DialCause.SELF, [])

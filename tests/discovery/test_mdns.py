@@ -23,6 +23,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.transport import MemoryHub
 from tests.discovery import mdns_starts
 from tests.groups.fakes import KEY, fast
+from tests.internals import discovery_of
 from tests.processes.support.namespaces import NetworkNamespaces
 from tests.waiting import leave_time, until
 
@@ -86,7 +87,7 @@ async def test_nodes_and_a_client_find_each_other_without_addresses(name: str) -
         await until(lambda: all(len(group.bonds()) == 1 for group in groups))
         async with Client(name, mdns=True, key=KEY, machine=KeyValue(), timeout=60) as client:
             await client.execute(Put("key", b"value"))
-        search = other.discovery()._mdns
+        search = discovery_of(other)._mdns
         assert search is not None
         assert not search.hints
 
@@ -100,7 +101,7 @@ async def test_node_bootstraps_only_after_the_first_answers_and_despite_a_stale_
     await stale.start(lambda: None, SecretKey.generate().peer, lambda: ["127.0.0.1:1"])
     try:
         async with Network(name, mdns=True) as node:
-            group, search = join(node), node.discovery()._mdns
+            group, search = join(node), discovery_of(node)._mdns
             assert search is not None
             await until(lambda: search.hints)
             await leave_time(0.6)

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.discovery import Discovery, DiscoveryConfig, discovery
+from mosaik.discovery import DiscoveryConfig, discovery
 from mosaik.discovery.address_book import MAX_ENTRIES, AddressBook
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.transport import TlsTransport, resolver
@@ -189,17 +190,17 @@ class NamedNodes:
     def _getaddrinfo(self, address: HostPort) -> list[str]:
         return [f"127.0.0.{number}" for number in self.answers[address.host]]
 
-    async def node(self, number: int, name: str) -> Discovery:
+    async def node(self, number: int, name: str) -> DiscoveryService:
         secret = SecretKey.generate()
         transport = TlsTransport(secret, NETWORK, listen=f"127.0.0.{number}:{self.port}")
-        discovery: Discovery | None = None
+        discovery: DiscoveryService | None = None
         await transport.start(lambda link: discovery.accept(link) if discovery else link.close())
         self.port = int(transport.addresses[0].rpartition(":")[2])
         config = DiscoveryConfig(
             initial_backoff=0.01, max_backoff=0.05, announce_interval=0.2, dial_timeout=1.0
         )
         names = [f"{name}:{self.port}"]
-        discovery = Discovery(secret, NETWORK, transport, bootstrap=names, config=config)
+        discovery = DiscoveryService(secret, NETWORK, transport, bootstrap=names, config=config)
         self._stack.push_async_callback(transport.close)
         self._stack.push_async_callback(discovery.close)
         await discovery.start()

@@ -20,6 +20,7 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeer
 from mosaik.transport import CloseReason, MemoryHub, TlsTransport
 from tests.discovery.conftest import Attacker
 from tests.groups.fakes import KEY, fast
+from tests.internals import discovery_of
 from tests.waiting import leave_time, until
 
 if TYPE_CHECKING:
@@ -57,8 +58,8 @@ async def test_false_peers_delay_neither_a_bootstrap_nor_a_new_member(
         for node in nodes:
             for _ in range(limits.max_peers):
                 node.discovery().feed(false_peer(node.network_id, groups[0].id))
-            node.discovery()._gossip.budget.charge(FOREVER)
-            node.discovery()._dialer._budget.charge(FOREVER)
+            discovery_of(node)._gossip.budget.charge(FOREVER)
+            discovery_of(node)._dialer._budget.charge(FOREVER)
         await asyncio.wait_for(groups[0].when().online(), 30)
         for node, stage in zip(nodes[1:], stages[1:], strict=True):
             groups.append(stage.join())

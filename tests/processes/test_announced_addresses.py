@@ -17,6 +17,7 @@ import pytest
 from mosaik import Network
 from mosaik.errors import ConfigError
 from mosaik.transport import resolver
+from tests.internals import discovery_of
 from tests.processes.support.namespaces import NetworkNamespace, NetworkNamespaces
 from tests.waiting import until
 
@@ -87,7 +88,7 @@ async def announces(network: Network, to: Network, *addresses: str) -> None:
     seen: list[tuple[str, ...]] = [()]
 
     def holds() -> bool:
-        signed = to.discovery()._table.get(network.peer)
+        signed = discovery_of(to)._table.get(network.peer)
         seen[0] = () if signed is None else signed.entry.addresses
         return seen[0] == addresses
 

@@ -18,6 +18,7 @@ from mosaik.streams import Gap, wire
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import CloseReason, Link
+from tests.internals import discovery_of
 from tests.streams.support import KEY, Nodes, Reader, Tick, consumer_of, producer_of
 from tests.waiting import leave_time, until
 
@@ -103,7 +104,7 @@ async def fake_producer(node: Network, links: list[Link], *, reflect: bool = Fal
     """Announce the stream ``numbers``, and accept the first consumer."""
     key = StreamKey(KEY, node.network_id)
     node.register(wire.PROTOCOL, links.append)
-    node.discovery().set_streams(frozenset([key.announcement("numbers", node.peer)]))
+    discovery_of(node).set_streams(frozenset([key.announcement("numbers", node.peer)]))
     await until(lambda: links)
     link = links[0]
     request = wire.SUBSCRIBE.decode(await link.receive(20))

@@ -9,7 +9,9 @@ from typing import NamedTuple
 
 from mosaik.consensus import Outgoing
 from mosaik.errors import GroupTerminated
+from mosaik.groups.bonds import interface
 from mosaik.groups.bonds.connection import SharedConnection
+from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.bonds.wire import (
     BondMessage,
     Goodbye,
@@ -25,6 +27,8 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
+__all__ = ["Bond", "BondEvent", "BondTable", "BondTermination", "Bonds", "PartialMessage"]
+
 
 class PartialMessage(NamedTuple):
     """A local event, never sent on the wire: a part of a large message has arrived."""
@@ -34,40 +38,8 @@ class PartialMessage(NamedTuple):
 BondEvent = BondMessage | PartialMessage
 
 
-class BondTermination(NamedTuple):
-    """How a bond ended.
-
-    Attributes:
-        code: The close code, normally a `CloseReason`.
-        reason: A description for humans.
-        died: True if the peer's socket closed or the peer shut down, so it will not be back at
-            once.
-        departed: True if the peer's goodbye arrived, and therefore so did all its earlier messages.
-    """
-
-    code: int
-    reason: str
-    died: bool
-    departed: bool = False
-
-    @property
-    def is_graceful(self) -> bool:
-        """True if either side announced that it is closing the group or shutting down."""
-        return self.code == CloseReason.GRACEFUL_SHUTDOWN
-
-
-class Bond:
-    """An authenticated connection to another member of the group. Get one from `Group.bonds`.
-
-    The group creates and replaces bonds itself. Applications can inspect a bond, wait for its end,
-    or close it.
-
-    Attributes:
-        remote: The peer's id.
-        formed_at: The event loop's time at which the bond was established.
-        protocol_version: The version of mosaik's wire protocol that the two ends negotiated.
-        machine: What the peer said about its state machine. ``machine.version`` is its code's version.
-    """
+class Bond(interface.Bond):
+    """A bond, with the methods by which the group talks to the peer."""
 
     def __init__(
         self,
@@ -105,11 +77,9 @@ class Bond:
 
     @property
     def id(self) -> Digest:
-        """The bond's unique id. It is the same at both ends."""
         return Digest.hash(b"mosaik group bond id 1", self._link.binding)
 
     def peer(self) -> SignedPeerEntry:
-        """Return the peer's newest signed entry, with its addresses, tags and tickets."""
         if self._shared.entry.entry.is_newer_than(self._entry.entry):
             return self._shared.entry
         return self._entry
@@ -142,7 +112,6 @@ class Bond:
 
     @property
     def backlog(self) -> int:
-        """The number of bytes that are queued but not yet passed to the kernel."""
         return self._link.backlog
 
     def send(self, message: BondMessage) -> None:
@@ -171,11 +140,9 @@ class Bond:
 
     @property
     def is_terminated(self) -> bool:
-        """True once the bond has ended."""
         return self._termination is not None or self._link.closed
 
     def terminated(self) -> Pending[BondTermination]:
-        """Wait until the bond has ended, and return how it ended."""
         pending: Pending[BondTermination] = Pending(loop=self._loop)
         if self._termination is not None:
             pending.set_result(self._termination)
@@ -193,14 +160,6 @@ class Bond:
         self.end(CloseReason.GRACEFUL_SHUTDOWN, reason)
 
     def close(self, reason: str = "closed by the application") -> Pending[BondTermination]:
-        """End the bond. The two members normally bond again shortly afterwards.
-
-        Args:
-            reason: A description that is sent to the peer.
-
-        Returns:
-            How the bond ended, once it has.
-        """
         ended = self.terminated()
         self.end(CloseReason.SUCCESS, reason)
         return ended
@@ -219,48 +178,33 @@ class Bond:
         return f"<Bond {self.remote.short} {state}>"
 
 
-class Bonds:
-    """A live view of this node's bonds in one group. It supports ``len()`` and iteration."""
+class Bonds(interface.Bonds):
+    """The bonds of one group, as the group itself reads them."""
 
-    __slots__ = ("_by_peer", "_count", "refused")
+    __slots__ = ("_by_peer", "_count")
 
     def __init__(self) -> None:
         self._by_peer: dict[bytes, Bond] = {}
         self._count = Watch(0)
         self.refused: Counter[str] = Counter()
-        """The number of bonds that this node has refused or ended, by the name of the close reason.
-
-        For example, ``NOT_ALLOWED`` counts peers without a valid ticket, and ``INVALID_PROOF``
-        peers without the key. A link that fails before it names a group of this node counts in
-        every group.
-        """
 
     def __len__(self) -> int:
         return len(self._by_peer)
 
     @property
     def is_empty(self) -> bool:
-        """True if this node has no bond in the group."""
         return not self._by_peer
 
     def contains_peer(self, peer: bytes) -> bool:
-        """Return True if this node has a bond with ``peer``."""
         return peer in self._by_peer
 
     def get(self, peer: bytes) -> Bond | None:
-        """Return the bond with ``peer``, or None."""
         return self._by_peer.get(peer)
 
     def __iter__(self) -> Iterator[Bond]:
-        """Iterate over a snapshot of the bonds, ordered by peer id."""
         return iter([self._by_peer[peer] for peer in sorted(self._by_peer)])
 
     def changed(self) -> Pending[int]:
-        """Wait until the number of bonds changes, and return the new number.
-
-        Raises:
-            GroupTerminated: The group ended first.
-        """
         before = self._count.value
         return self._count.until(lambda count: count != before)
 

@@ -13,8 +13,7 @@ import pytest
 from mosaik.consensus import Envelope
 from mosaik.consensus.messages import Target, TimeoutNow
 from mosaik.errors import DialError, GroupTerminated, LinkClosed
-from mosaik.groups import Bond, Group, GroupConfig, GroupKey
-from mosaik.groups.bonds.bond import Bonds
+from mosaik.groups import Bond, Bonds, Group, GroupConfig, GroupKey
 from mosaik.groups.bonds.handshake import Handshake
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
 from mosaik.groups.bonds.versions import SUPPORTED

@@ -28,6 +28,7 @@ from mosaik.transport import CloseReason, Link, MemoryHub
 from mosaik.transport.dial_errors import combine_errors
 from tests.groups.fakes import KEY, FakeStore, fast
 from tests.groups.test_config import KIND, Validator
+from tests.internals import discovery_of
 from tests.waiting import leave_time, until
 
 AnyGroup = Group[Any, Any, Any]
@@ -232,7 +233,7 @@ async def test_peer_without_key_cannot_stop_bootstrap_or_read_components(nodes: 
         link.send(comparison_codec.encode(Comparison(bytes(32), dict(claimed.components))))
 
     outsider.register(PROTOCOL, answer)
-    outsider.discovery().add_groups(claimed.group_id)
+    discovery_of(outsider).add_groups(claimed.group_id)
     network = await nodes.start(outsider)
     await nodes.join(network).when().online()
     assert b"heartbeat" not in await dialled[0].receive(5)

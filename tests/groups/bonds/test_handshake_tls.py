@@ -16,6 +16,7 @@ from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter
 from mosaik.network import Network
 from mosaik.transport import Link
+from tests.internals import discovery_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("short_claim_timeout")
@@ -39,8 +40,8 @@ async def dialling(answer: Reply) -> AsyncGenerator[tuple[Group[Any, Any, Any], 
 
         impostor.register(PROTOCOL, accept)
         group_id = GroupConfig(KEY, FAST, Counter().signature()).group_id
-        impostor.discovery().badges.add(KEY.lineage)  # Otherwise it would not be dialled.
-        impostor.discovery().add_groups(group_id)
+        discovery_of(impostor).badges.add(KEY.lineage)  # Otherwise it would not be dialled.
+        discovery_of(impostor).add_groups(group_id)
         builder = honest.groups().with_key(KEY).with_state_machine(Counter())
         async with builder.with_consensus_config(FAST).join() as group:
             await group.when().leader_elected()

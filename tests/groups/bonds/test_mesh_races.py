@@ -7,8 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from mosaik.groups import Bond
-from mosaik.groups.bonds.bond import BondEvent
+from mosaik.groups.bonds.bond import Bond, BondEvent
 from mosaik.groups.bonds.mesh import HANDSHAKE_TIMEOUT
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.bonds.wire import PROTOCOL, HandshakeEnd, RepairRequest, bond_codec

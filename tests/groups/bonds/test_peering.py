@@ -18,6 +18,7 @@ from tests.groups.bonds.test_bond import GROUP, closed, join, start
 from tests.groups.bonds.test_dial_limits import join_many
 from tests.groups.fakes import FakeNode, World, fast
 from tests.groups.test_group import CounterGroup
+from tests.internals import bonds_of
 from tests.waiting import until
 
 CONFIG = fast(bootstrap_expect=2, election_timeout=5.0, max_missed_heartbeats=1000)
@@ -66,7 +67,7 @@ async def test_stream_of_peer_that_knows_only_another_key_is_refused(world: Worl
 
 async def test_violation_in_one_group_leaves_bonds_of_others(world: World) -> None:
     _, groups = await bonded_pairs(world, 3)
-    bad, *others = (next(iter(group.bonds())) for group in groups[::2])
+    bad, *others = (next(iter(bonds_of(group))) for group in groups[::2])
     bad._link.send(b"\xff" * 50)
     assert (await bad.terminated()).code == CloseReason.PROTOCOL_VIOLATION
     await groups[2].execute(Counter.Increment(1))
@@ -76,7 +77,7 @@ async def test_violation_in_one_group_leaves_bonds_of_others(world: World) -> No
 
 async def test_invalid_control_message_closes_connection(world: World) -> None:
     (_, other), groups = await bonded_pairs(world, 1)
-    (bond,) = groups[0].bonds()
+    (bond,) = bonds_of(groups[0])
     assert bond._shared is not None
     bond._shared.streams.send_control(bond_codec.encode(Goodbye()))
     assert (await bond.terminated()).code == CloseReason.PROTOCOL_VIOLATION

@@ -15,6 +15,7 @@ from mosaik.machines import Counter
 from tests.groups.fakes import KEY, World, fast
 from tests.groups.runtime.snapshots.harness import VALUE
 from tests.groups.runtime.snapshots.members import Members, count_and_prune
+from tests.internals import bonds_of
 from tests.waiting import until
 
 
@@ -24,7 +25,7 @@ def members(world: World, tmp_path: Path) -> Members:
 
 
 def timings(group: Group[Any, Any, Any]) -> list[_Timing]:
-    return [timing for bond in group.bonds() for timing in bond._shared._timings]
+    return [timing for bond in bonds_of(group) for timing in bond._shared._timings]
 
 
 async def test_change_from_follower_reaches_core_and_runtime_of_every_member(

@@ -11,7 +11,8 @@ import pytest
 from mosaik.consensus.raft import election
 from mosaik.consensus.state.core import Core
 from mosaik.errors import ClusterLost, GroupTerminated, MosaikError
-from mosaik.groups import Bonds, Group
+from mosaik.groups import Group
+from mosaik.groups.bonds.bond import Bonds
 from tests.simulation import Property, liveness, run_seed
 from tests.simulation.runner import scenario_for_seed
 from tests.simulation.world.node import SimNode

@@ -9,7 +9,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, Protocol
 
-from mosaik.discovery import BootstrapStatus, Discovery, DiscoveryConfig
+from mosaik.discovery import BootstrapStatus, DiscoveryConfig
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
 from mosaik.errors import ApplyError, GroupMismatch, MosaikError
 from mosaik.groups import ConsensusConfig, Group, GroupConfig, GroupKey, Groups, SnapshotPolicy
@@ -85,7 +86,7 @@ class NodeListener(Protocol):
 class _SimHost:
     """The host interface that `Groups` needs. It takes the place of `Network`."""
 
-    def __init__(self, transport: SimTransport, discovery: Discovery) -> None:
+    def __init__(self, transport: SimTransport, discovery: DiscoveryService) -> None:
         self.peer: Final = transport.peer
         self.network_id: Final = NETWORK_ID
         self.key_uses: Final = KeyUses()
@@ -317,7 +318,7 @@ class SimNode(MonitoredNode):
     async def _main(self, loop: VirtualLoop) -> None:
         transport = self._transport = SimTransport(self._context.network, loop, self.peer_id)
         addresses = self._context.addresses[:_BOOTSTRAP_PEERS]
-        discovery = Discovery(
+        discovery = DiscoveryService(
             self._secret,
             NETWORK_ID,
             transport,

@@ -17,6 +17,7 @@ from mosaik.groups.bonds.wire import SnapshotChunk, SnapshotEnd, SnapshotRequest
 from mosaik.groups.runtime.snapshots import download, inventory
 from tests.groups.runtime.snapshots.harness import ONE, corrupt, fail
 from tests.groups.runtime.snapshots.members import BALLAST, Member, Members, count_and_prune
+from tests.internals import bonds_of
 from tests.waiting import until
 
 
@@ -204,7 +205,7 @@ async def test_bytes_corrupted_in_transit_are_not_installed(members: Members) ->
         if not isinstance(message, SnapshotChunk) or not message.offset:
             return False
         new.drop = lambda _: False
-        (bond,) = new.group.bonds()
+        (bond,) = bonds_of(new.group)
         zeros = SnapshotChunk(message.token, message.offset, bytes(len(message.data)))
         new.transfers.on_message(bond, zeros)
         return True
