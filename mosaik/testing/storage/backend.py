@@ -89,14 +89,15 @@ class BackendUnderTest:
         """The URL template with any password masked."""
         return _PASSWORD.sub(r"\1***@", self.template)
 
-    def open(self, directory: Path, *, peer: bytes = PEER) -> Store:
+    def open(self, directory: Path, *, peer: bytes = PEER, wait_for_lock: bool = False) -> Store:
         """Open the store for a directory, creating it if necessary.
 
         Args:
             directory: The directory that identifies the store.
             peer: The id of the node that opens it.
+            wait_for_lock: Give a server 5 seconds to free the lock of the previous client.
         """
-        return self._launcher.open(self.place(directory), peer)
+        return self._launcher.open(self.place(directory), peer, wait_for_lock=wait_for_lock)
 
     def stop_servers(self) -> None:
         """Shut down the servers that `open` has started. Close their stores first."""

@@ -64,7 +64,7 @@ class RuleContext:
             directory: The directory that identifies the store. The default is `self.directory`.
             peer: The id of the node that opens it.
         """
-        store = self.backend.open(directory or self.directory, peer=peer)
+        store = self.backend.open(directory or self.directory, peer=peer, wait_for_lock=True)
         self._stores.append(store)
         return store
 

@@ -103,7 +103,7 @@ def test_open_waits_for_a_lock_only_on_a_server_and_not_forever(
     def open_after_one_refusal(url: str) -> object:
         replies = Mock(side_effect=[StorageLocked("a session is ending"), "the store"])
         monkeypatch.setattr(launcher, "open_storage", replies)
-        return BackendUnderTest(url).open(tmp_path)
+        return BackendUnderTest(url).open(tmp_path, wait_for_lock=True)
 
     assert open_after_one_refusal("mine://host/{name}") == "the store"
     with pytest.raises(StorageLocked):
