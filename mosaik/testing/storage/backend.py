@@ -25,8 +25,8 @@ class BackendUnderTest:
     """A storage backend for the conformance kit to test, given as a URL template.
 
     For a store in local files, `BackendUnderTest("mine://{dir}/store")` is enough. For a store on a
-    server, give the `server` command. For a server that you run yourself, such as in a container,
-    subclass this and override `corrupt`, `kill_server` and `remove`.
+    server, give the `server` command, or use `BackendOnServer` or `BackendInContainer`. For a server
+    that you run yourself, subclass this and override `corrupt`, `kill_server` and `remove`.
 
     The kit identifies each store by a directory. The same directory always gives the same URL.
 
@@ -89,14 +89,15 @@ class BackendUnderTest:
         """The URL template with any password masked."""
         return _PASSWORD.sub(r"\1\2***", self.template)
 
-    def open(self, directory: Path, *, peer: bytes = PEER) -> Store:
+    def open(self, directory: Path, *, peer: bytes = PEER, wait_for_lock: bool = False) -> Store:
         """Open the store for a directory, creating it if necessary.
 
         Args:
             directory: The directory that identifies the store.
             peer: The id of the node that opens it.
+            wait_for_lock: Give a server 5 seconds to free the lock of the previous client.
         """
-        return self._launcher.open(self.place(directory), peer)
+        return self._launcher.open(self.place(directory), peer, wait_for_lock=wait_for_lock)
 
     def stop_servers(self) -> None:
         """Shut down the servers that `open` has started. Close their stores first."""
