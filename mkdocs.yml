@@ -22,17 +22,21 @@ theme:
       scheme: slate
       primary: indigo
 
+hooks: [tests/docs/anchors.py]
+
 plugins:
   - search
   - mkdocstrings:
       handlers:
         python:
           options:
+            extensions: [tests/docs/blocking_members.py]
             filters: public
             inherited_members: true
             merge_init_into_class: true
             members_order: [__all__, source]
             separate_signature: true
+            show_if_no_docstring: true
             show_root_heading: true
             show_signature_annotations: true
             show_source: false
@@ -68,11 +72,13 @@ nav:
           - how-to/use-without-asyncio.md
           - how-to/run-patroni.md
           - how-to/choose-storage.md
+          - how-to/share-a-database.md
           - how-to/issue-credentials.md
           - how-to/require-tickets.md
           - how-to/rotate-the-group-key.md
       - Test:
           - how-to/test-crash-recovery.md
+          - how-to/test-with-a-database-server.md
           - how-to/check-linearizability.md
       - Operate:
           - how-to/deploy.md
@@ -91,6 +97,7 @@ nav:
           - how-to/recover-from-quorum-loss.md
       - Extend:
           - how-to/write-a-store.md
+          - how-to/write-an-async-store.md
           - how-to/write-an-engine.md
   - Reference:
       - reference/groups.md

@@ -1,4 +1,4 @@
-"""Back up a stopped node. The format is `mosaik.storage.backup`."""
+"""Back up a stopped node. The format is `mosaik.storage.backup.format`."""
 
 from __future__ import annotations
 
@@ -9,13 +9,15 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mosaik.admin.copy import require_finished, warn_if_fenced
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import short
-from mosaik.storage.backup import (
+from mosaik.storage.backup.file import backup_path, write_backup
+from mosaik.storage.backup.format import (
     BackupHeader,
     BlockingRunner,
     LogHeader,
@@ -26,7 +28,6 @@ from mosaik.storage.backup import (
     stream_backup,
     truncate_header,
 )
-from mosaik.storage.backup_file import backup_path, write_backup
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log
@@ -57,7 +58,7 @@ def back_up_store(
     With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
     Later entries are omitted even if they were acknowledged.
     """
-    with open_offline(url, data_dir=data_dir) as store:
+    with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as store:
         files = SnapshotFiles(url, data_dir, snapshots, store.shared.keys)
         redacted = store.describe().url
         if salvage:

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import (
     ProgressCallback,
     ProgressTracker,
@@ -36,7 +37,7 @@ from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
-from mosaik.storage.backup import LogHeader, read_header, verify_run
+from mosaik.storage.backup.format import LogHeader, read_header, verify_run
 from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.offline import open_offline, require_file_owner
 from mosaik.storage.registry import open_storage
@@ -223,6 +224,7 @@ def copy_store(
     one. The copy is encrypted with the first of the keys in use, unless ``decrypt`` is set.
     """
     keys = () if decrypt else keys_in_use().keys[:1]
+    source = node_store_url(source, data_dir)
     with open_offline(source, data_dir=data_dir) as old, using_keys(keys):
         source_url = old.describe().url
         if data_dir is None and old.shared.header is None:  # It is on a database server.

@@ -20,15 +20,16 @@ from mosaik._util.validation import nearest
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.ids import DIGEST_SIZE
-from mosaik.storage.backends.user.plugin import (
-    ClassPlugin,
+from mosaik.storage.adapter.plugin import (
     instance_url,
     open_instance,
+    plugin_of_class,
     probe_instance,
 )
 from mosaik.storage.engine import Probe
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
-from mosaik.storage.protocol import Storage
+from mosaik.storage.protocol import AsyncStorage, Storage
+from mosaik.storage.server_url import SERVERS, normalize
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, read_options
 
@@ -61,7 +62,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def open_storage(
-    where: str | StorageURL | Storage[Any],
+    where: str | StorageURL | Storage[Any] | AsyncStorage[Any],
     *,
     peer: bytes,
     data_dir: str | os.PathLike[str] | None = None,
@@ -72,7 +73,7 @@ def open_storage(
     last handle.
 
     Args:
-        where: A URL, a `Storage`, or a backend's name for a store in ``data_dir``.
+        where: A URL, a `Storage`, an `AsyncStorage`, or a backend's name for a store in ``data_dir``.
         peer: The node's id, 32 bytes.
         data_dir: The node's data directory.
 
@@ -95,7 +96,10 @@ def open_storage(
 
 
 def probe_storage(
-    where: str | StorageURL | Storage[Any], *, peer: bytes, data_dir: Path | None
+    where: str | StorageURL | Storage[Any] | AsyncStorage[Any],
+    *,
+    peer: bytes,
+    data_dir: Path | None,
 ) -> Probe | None:
     """Find out whether a store exists, without creating it; None if the backend cannot tell. Blocks."""
     if not isinstance(where, str | StorageURL):
@@ -168,7 +172,7 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
     ``switched+lmdb:///path`` names a wrapper and the store that it wraps. The wrapper receives the URL
     and the options of that store.
     """
-    url = StorageURL.parse(where) if isinstance(where, str) else where
+    url = normal_url(where)
     scheme, plus, wrapped = url.scheme.partition("+")
     plugin = load_plugin(scheme)
     if not plugin.wraps:
@@ -185,6 +189,19 @@ def _resolve(where: str | StorageURL) -> tuple[Plugin[Any], StorageURL, msgspec.
     inner = msgspec.structs.replace(url, scheme=wrapped)
     _, _, options = _resolve(inner)
     return plugin, inner, options
+
+
+def normal_url(where: str | StorageURL) -> StorageURL:
+    """Parse a URL, and give that of a built-in server backend its normal spelling."""
+    url = StorageURL.parse(where) if isinstance(where, str) else where
+    scheme, _, wrapped = url.scheme.partition("+")
+    # A package that registers a name such as "postgres" keeps its stores.
+    if scheme in SERVERS and (SERVERS[scheme] == scheme or not _registered(scheme)):
+        return normalize(url)
+    if not wrapped:
+        return url
+    inner = normal_url(msgspec.structs.replace(url, scheme=wrapped))
+    return msgspec.structs.replace(inner, scheme=f"{scheme}+{inner.scheme}")
 
 
 def load_plugin(scheme: str) -> Plugin[Any]:
@@ -237,7 +254,7 @@ def _load(point: EntryPoint) -> Plugin[Any]:
     try:
         plugin = point.load()
         if isinstance(plugin, type):
-            plugin = ClassPlugin(point.name, plugin)
+            plugin = plugin_of_class(point.name, plugin)
     except Exception as error:  # A third-party module may raise anything.
         raise StorageUnavailable(
             f"the storage backend {point.name!r} of {source} cannot be loaded from {point.value}: "
@@ -249,10 +266,16 @@ def _load(point: EntryPoint) -> Plugin[Any]:
             "a Storage class"
         )
     loaded: Plugin[Any] = plugin  # pyright: ignore[reportUnknownVariableType]
-    if loaded.api_version != API_VERSION or loaded.scheme != point.name:
+    if loaded.api_version != API_VERSION:
         raise StorageUnavailable(
-            f"the storage backend {point.name!r} of {source} says that it is {loaded.scheme!r} for "
-            f"version {loaded.api_version} of the storage interface; this is version {API_VERSION}"
+            f"the storage backend {point.name!r} of {source} was written for version "
+            f"{loaded.api_version!r} of the storage interface, but this is version {API_VERSION}; "
+            f"install a release of {source} that supports this mosaik"
+        )
+    if loaded.scheme != point.name:
+        raise StorageUnavailable(
+            f"the storage backend {point.name!r} of {source} says that it is {loaded.scheme!r}; give "
+            "the entry point the name of the scheme"
         )
     return loaded
 

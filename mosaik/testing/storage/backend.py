@@ -10,23 +10,23 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from mosaik.errors import ConfigError
-from mosaik.storage import Description, Storage, Store
-from mosaik.storage.backends.user.plugin import class_url
+from mosaik.storage import AsyncStorage, Description, Storage, Store
+from mosaik.storage.adapter.plugin import class_url
 from mosaik.testing.ports import free_ports
 from mosaik.testing.storage.worker.launcher import Launcher, Place
 
 #: The peer id with which the kit opens stores.
 PEER = b"k" * 32
 #: Matches the password in a URL.
-_PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*@")
+_PASSWORD: Final = re.compile(r"(://[^/?:@]*:)[^/?]*(?=@)|([?&][\w-]*password=)[^&]*")
 
 
 class BackendUnderTest:
     """A storage backend for the conformance kit to test, given as a URL template.
 
     For a store in local files, `BackendUnderTest("mine://{dir}/store")` is enough. For a store on a
-    server, give the `server` command. For a server that you run yourself, such as in a container,
-    subclass this and override `corrupt`, `kill_server` and `remove`.
+    server, give the `server` command, or use `BackendOnServer` or `BackendInContainer`. For a server
+    that you run yourself, subclass this and override `corrupt`, `kill_server` and `remove`.
 
     The kit identifies each store by a directory. The same directory always gives the same URL.
 
@@ -57,7 +57,7 @@ class BackendUnderTest:
         self._launcher = Launcher()
 
     @classmethod
-    def for_class(cls, store: type[Storage[Any]]) -> Self:
+    def for_class(cls, store: type[Storage[Any] | AsyncStorage[Any]]) -> Self:
         """Return the backend for a `Storage` class whose constructor takes the path of the store.
 
         The kit's worker processes import the class, so it must be defined at the top level of a
@@ -87,16 +87,17 @@ class BackendUnderTest:
     @property
     def redacted_template(self) -> str:
         """The URL template with any password masked."""
-        return _PASSWORD.sub(r"\1***@", self.template)
+        return _PASSWORD.sub(r"\1\2***", self.template)
 
-    def open(self, directory: Path, *, peer: bytes = PEER) -> Store:
+    def open(self, directory: Path, *, peer: bytes = PEER, wait_for_lock: bool = False) -> Store:
         """Open the store for a directory, creating it if necessary.
 
         Args:
             directory: The directory that identifies the store.
             peer: The id of the node that opens it.
+            wait_for_lock: Give a server 5 seconds to free the lock of the previous client.
         """
-        return self._launcher.open(self.place(directory), peer)
+        return self._launcher.open(self.place(directory), peer, wait_for_lock=wait_for_lock)
 
     def stop_servers(self) -> None:
         """Shut down the servers that `open` has started. Close their stores first."""

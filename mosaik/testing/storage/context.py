@@ -64,7 +64,7 @@ class RuleContext:
             directory: The directory that identifies the store. The default is `self.directory`.
             peer: The id of the node that opens it.
         """
-        store = self.backend.open(directory or self.directory, peer=peer)
+        store = self.backend.open(directory or self.directory, peer=peer, wait_for_lock=True)
         self._stores.append(store)
         return store
 
@@ -136,7 +136,9 @@ class RuleContext:
     def require_files(self, directory: Path, error: type[NotVerifiable] = NotApplicable) -> None:
         """Raise `error` if the store for a directory, which must have been created, has no files."""
         if not self.backend.files(directory):
-            raise error("the store has no local files; let the kit run its server, with --server")
+            raise error(
+                "the store has no local files, and the kit traces a server only if it runs it with --server"
+            )
 
     def __enter__(self) -> Self:
         return self

@@ -35,10 +35,10 @@ from mosaik.storage import (
     open_existing,
     open_storage,
 )
-from mosaik.storage.backends.user import adapter
+from mosaik.storage.adapter import engine as adapter
 from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
+from tests.storage.adapter.stores import DictStore, NeverSyncs
 from tests.storage.backends.example_plugin import ROOT
-from tests.storage.backends.user.stores import DictStore, NeverSyncs
 from tests.storage.support import OTHER, PEER, entries, identity
 from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
@@ -66,8 +66,8 @@ def test_incomplete_store_is_refused_with_every_problem() -> None:
     with pytest.raises(ConfigError) as caught:
         opened(Incomplete())
     message = str(caught.value)
-    assert "Incomplete does not implement Storage: it lacks the methods state(), close()" in message
-    assert "write must be a plain def" in message
+    assert "does not implement AsyncStorage: it lacks the methods state(), close()" in message
+    assert "open must be an async def" in message
     assert "read cannot be called as read(first, last)" in message
     assert "durable = True" in message
 
