@@ -1,11 +1,10 @@
 """The replicated state of the queue. The nodes, the web front and the workers all import it."""
 
-import heapq
 from dataclasses import dataclass
 from enum import Enum
 from typing import Literal
 
-from mosaik import Machine, Rejected, command, query
+from mosaik import Machine, Rejected, Table, command, query
 
 MAX_ATTEMPTS = 8
 KEEP_SECONDS = 24 * 3600
@@ -39,7 +38,7 @@ class Jobs(Machine, name="jobs"):
     """A priority queue. A job has at most one timer, which each change of its state replaces."""
 
     jobs: dict[int, Job] = {}
-    ready: list[tuple[int, int]] = []  # a heap of (-priority, id)
+    ready: Table[tuple[int, int], None]  # sorted by (-priority, id)
     last_id: int = 0
 
     @command
@@ -47,7 +46,7 @@ class Jobs(Machine, name="jobs"):
         """Add a job, and return its id. Higher priorities run first, and equal ones in order."""
         self.last_id += 1
         self.jobs[self.last_id] = Job(self.last_id, channel, text, priority)
-        heapq.heappush(self.ready, (-priority, self.last_id))
+        self.ready[-priority, self.last_id] = None
         return self.last_id
 
     @command
@@ -57,7 +56,9 @@ class Jobs(Machine, name="jobs"):
             raise Rejected("the timeout must be positive, and at most an hour")
         if not self.ready:
             return None
-        job = self.jobs[heapq.heappop(self.ready)[1]]
+        rank, job_id = next(iter(self.ready))
+        del self.ready[rank, job_id]
+        job = self.jobs[job_id]
         job.state = "running"
         job.attempt += 1
         self.schedule(Jobs.fail(job.id, job.attempt, "timed out"), after=timeout, key=str(job.id))
@@ -84,7 +85,7 @@ class Jobs(Machine, name="jobs"):
         if job is None or job.state != "waiting":
             raise Rejected(f"job {job_id} is not waiting")
         job.state = "ready"
-        heapq.heappush(self.ready, (-job.priority, job_id))
+        self.ready[-job.priority, job_id] = None
 
     @command
     def forget(self, job_id: int) -> None:

@@ -49,9 +49,9 @@ def test_failing_job_backs_off_until_it_is_given_up() -> None:
     assert queue.query(Jobs.job(1)) is None
 
 
-def test_generated_commands_keep_exactly_the_ready_jobs_in_the_heap() -> None:
+def test_generated_commands_keep_exactly_the_ready_jobs_in_the_table() -> None:
     def invariant(queue: Jobs) -> bool:
         ready = [(-job.priority, job.id) for job in queue.jobs.values() if job.state == "ready"]
-        return sorted(queue.ready) == sorted(ready)
+        return list(queue.ready) == sorted(ready)
 
     check_machine(Jobs, invariant=invariant, examples=100)
