@@ -162,6 +162,7 @@ class ConsensusSection(_Overrides, frozen=True, kw_only=True):
     leadership: Literal["normal", "reluctant", "observer"] | None = None
     auto_upgrade: bool | None = None
     allow_unserved_logs: bool | None = None
+    safe_mode: bool | None = None
 
 
 class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):

@@ -398,12 +398,16 @@ class LeaseLost(GroupError):
 class VersionNotInForce(GroupError):
     """A command, query or argument is newer than the machine version in force. Nothing was applied.
 
-    `Group.upgrade` raises it while some members are not known to run the newer version.
+    `Group.upgrade` raises it while some members are not known to run the newer version, if
+    `Machine.migrate` raises, and in safe mode.
     """
 
 
 class ApplyError(GroupError):
     """The state machine raised an exception while it applied a command or restored a snapshot.
+
+    The group ends on that node. For a `Machine`, the cause is ``on_new_cluster`` or ``migrate`` at the start
+    of a cluster, or its snapshot. Its commands fail with `CommandFailed` instead.
 
     Attributes:
         index: The log index of the command, or of the snapshot's last entry.
@@ -481,9 +485,10 @@ class GroupTerminated(GroupError):
 class Rejected(MosaikError):
     """A state machine refused a command or query. The caller receives the error; the group continues.
 
-    Raise it, or a subclass, before the command changes any state. The caller receives a copy with the
-    same class, arguments and attributes. A client in another process must have imported the subclass;
-    otherwise it receives the nearest base class that it knows.
+    Raise it or a subclass. A `Machine` then discards the command's changes, but a `StateMachine` must
+    raise it before it changes any state. The caller receives a copy with the same class, arguments and
+    attributes. A client in another process must have imported the subclass; otherwise it receives the
+    nearest base class that it knows.
     """
 
 
@@ -514,7 +519,11 @@ class CommandFailed(Rejected):
 
 
 class TimeLimitExceeded(CommandFailed):
-    """A command or query of a `Machine` took more than a quarter of the election timeout."""
+    """A command or query of a `Machine` ran for too long. It had no effect.
+
+    The limit is a quarter of ``election_timeout`` in CPU time, and at least 0.1 seconds. Touch fewer
+    rows per call, as with `Table.range`, or raise the timeout with `Group.reconfigure`.
+    """
 
 
 class OutOfRange(Rejected, IndexError):

@@ -88,6 +88,8 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     snapshot = waits(aio.Group[C, Q, R].snapshot)
     backup = waits(aio.Group[C, Q, R].backup)
     upgrade = waits(aio.Group[C, Q, R].upgrade)
+    timers = waits(aio.Group[C, Q, R].timers)
+    cancel_timer = waits(aio.Group[C, Q, R].cancel_timer)
     replace_key = waits(aio.Group[C, Q, R].replace_key)
     finish_key_rotation = waits(aio.Group[C, Q, R].finish_key_rotation)
     reconfigure = waits(aio.Group[C, Q, R].reconfigure)

@@ -53,6 +53,7 @@ _COMMANDS: Final = {
     "storage": ("storage", "List and test storage backends."),
     "stream": ("cluster.stream", "List streams and print their items."),
     "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),
+    "timer": ("cluster.timers", "List and cancel the timers of a Machine."),
     "upgrade": ("cluster.administration", "Put a new state machine version in force."),
 }
 _LAZY: Final = {

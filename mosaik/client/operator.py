@@ -59,7 +59,9 @@ from mosaik.groups.clients.operator_protocol import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
+from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
+from mosaik.machines.declarations.schedule import check_timer_key
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
@@ -247,9 +249,18 @@ class Operator:
         """Put the newest machine version that every member runs in force, and return it.
 
         Raises:
-            VersionNotInForce: Some members run older code or are not connected; see `Group.upgrade`.
+            VersionNotInForce: Some members run older code or are not connected, `Machine.migrate`
+                raised, or the leader has ``safe_mode``; see `Group.upgrade`.
         """
         return await self._change(operations.Upgrade(), int)
+
+    async def timers(self, limit: int = 20) -> list[TimerReport]:
+        """Return up to ``limit`` timers of a `Machine`, in firing order; see `Group.timers`."""
+        return await self._change(operations.ListTimers(check_limit(limit)), list[TimerReport])
+
+    async def cancel_timer(self, key: str) -> bool:
+        """Remove a timer of a `Machine`, and return whether there was one; see `Group.cancel_timer`."""
+        return await self._change(operations.CancelTimer(check_timer_key(key)), bool)
 
     async def reconfigure(self, **changes: float) -> dict[str, int | float]:
         """Change settings on every member, and return all that are in force.

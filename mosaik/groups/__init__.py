@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from mosaik.groups.manager import Groups
     from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
     from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+    from mosaik.groups.runtime.timers import TimerReport
     from mosaik.groups.status import (
         ActivityReport,
         Counters,
@@ -87,6 +88,7 @@ __all__ = [
     "SnapshotReport",
     "StorageStage",
     "TicketValidator",
+    "TimerReport",
     "TransferReport",
     "When",
 ]
@@ -125,6 +127,7 @@ _HOMES = {
     "SnapshotReport": "mosaik.groups.status",
     "StorageStage": "mosaik.groups.builder",
     "TicketValidator": "mosaik.tickets.validator",
+    "TimerReport": "mosaik.groups.runtime.timers",
     "TransferReport": "mosaik.groups.status",
     "When": "mosaik.groups.when",
 }

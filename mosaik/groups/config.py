@@ -145,6 +145,7 @@ class _Arguments(Changes, total=False):
     leadership: LeadershipPreference | None
     auto_upgrade: bool
     allow_unserved_logs: bool
+    safe_mode: bool
 
 
 @dataclass(frozen=True, init=False, slots=True)
@@ -194,6 +195,9 @@ class ConsensusConfig:
             with commands, and the same key or machine, whose group it has not joined. Set it if the
             application joins its groups on demand. A changed key then starts an empty group.
             Default: False.
+        safe_mode: Whether this node, as the leader, fires no timer of a `Machine` and refuses upgrades.
+            Set it on every node if a timer or ``migrate`` kills or hangs the process. It implies
+            ``auto_upgrade=False``. Commands, queries and leases work as usual. Default: False.
 
     Raises:
         ConfigError: A name is unknown, a value is out of range, or two values contradict each other.
@@ -219,6 +223,7 @@ class ConsensusConfig:
     leadership: LeadershipPreference = _parameter(None, _preference)  # noqa: RUF009 - a field
     auto_upgrade: bool = _parameter(True, _flag)
     allow_unserved_logs: bool = _parameter(False, _flag)
+    safe_mode: bool = _parameter(False, _flag)
 
     def __init__(self, **arguments: Unpack[_Arguments]) -> None:
         known = {each.name: each for each in fields(self)}
@@ -424,6 +429,7 @@ class ConsensusConfigBuilder:
     with_on_state_loss = _Setter[Literal["block", "reset"]]()
     with_auto_upgrade = _Setter[bool]()
     with_allow_unserved_logs = _Setter[bool]()
+    with_safe_mode = _Setter[bool]()
 
     def build(self) -> ConsensusConfig:
         """Return the configuration with these settings, and defaults for the others.

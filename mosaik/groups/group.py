@@ -21,6 +21,7 @@ from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResul
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
 from mosaik.machines.calls import Returning
@@ -181,6 +182,7 @@ class Group(Generic[C, Q, R]):
 
         Raises:
             Rejected: The state machine refused the command.
+            CommandFailed: The command of a `Machine` raised or exceeded a limit. It had no effect.
             IdempotencyConflict: The key was used for a different command.
             VersionNotInForce: The command needs a newer machine version. It was not applied.
             CodecError: The command is not of the machine's command type, is too large, or is nested
@@ -321,6 +323,7 @@ class Group(Generic[C, Q, R]):
         Raises:
             QueryOffline: The query did not complete within ``query_timeout``. Retrying is safe. The
                 call itself raises it if 262,144 queries are already waiting on this node.
+            TimeLimitExceeded: The query of a `Machine` ran for too long.
             VersionNotInForce: The query needs a newer machine version.
             ConfigError: ``consistency`` is not a `Consistency` value.
             GroupTerminated: The group has ended on this node, or this handle is closed.
@@ -429,16 +432,49 @@ class Group(Generic[C, Q, R]):
         It is needed only if a member sets ``auto_upgrade=False``; see `ConsensusConfig`. It cannot
         be undone: afterwards, older code stops with `GroupMismatch`. Calling it again is harmless.
 
+        It waits for as long as the leader runs `Machine.migrate`. Cancelling the wait does not stop
+        that. After a failed migration, each call tries once more.
+
         Returns:
             The version in force.
 
         Raises:
             VersionNotInForce: Some members run older code or are not connected. The error names them.
+                Or `Machine.migrate` raised, or the leader has ``safe_mode``.
             OutcomeUnknown: No leader confirmed the upgrade in time. It may still happen.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
         self._require_open()
         return await upgrade(self._running)
+
+    async def timers(self, limit: int = 20) -> list[TimerReport]:
+        """Return the timers of a `Machine` that will fire next, in that order.
+
+        Args:
+            limit: The most timers to return, up to 1,000.
+
+        Raises:
+            ConfigError: The state machine is not a `Machine`, or the limit is invalid.
+            QueryOffline: No quorum confirmed the state within ``query_timeout``.
+        """
+        self._require_open()
+        return await list_timers(self._running, limit)
+
+    async def cancel_timer(self, key: str) -> bool:
+        """Remove a timer of a `Machine` on every member, without running any of the machine's code.
+
+        Args:
+            key: The key that was passed to `Machine.schedule`.
+
+        Returns:
+            True if the timer was removed, or False if there was none.
+
+        Raises:
+            ConfigError: The state machine is not a `Machine`, or no timer can have this key. The
+                other errors are those of `execute`.
+        """
+        self._require_writable()
+        return await cancel_timer(self._running, key)
 
     async def replace_key(self, key: GroupKey) -> None:
         """Use another key on this node, without interrupting it. Call this on every member.

@@ -49,7 +49,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     Every annotated attribute that is not `ClassVar` or `Final` is state. Each instance gets its own
     copy of the default. Only the leader runs a command, and the log holds the rows that it changed. A
     `dict`, `set`, `deque` or `Table` has a row per element, and any other attribute is one row. A command
-    that raises changes nothing. For state that cannot be declared, write a `StateMachine`.
+    that raises changes nothing. It may use clocks and random values, but must not block or do I/O,
+    because it may run again after a change of leader. For state that cannot be declared, write a `StateMachine`.
 
     Once an instance has joined a group, its attributes are copies of the applied state outside commands
     and queries, and cannot be assigned.
@@ -222,7 +223,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     def emit(self, key: str, value: object = None) -> None:
         """Publish an event from a command. `mosaik.coordination.watch` delivers it.
 
-        The machine keeps its newest 100,000 events, or 16 MiB of them, also in snapshots. The events
+        The machine keeps its newest 100,000 events, or 4 MiB of them, also in snapshots. The events
         of a command that raises are discarded.
 
         Args:

@@ -152,6 +152,8 @@ class StateMachine(ABC, Generic[C, Q, R]):
 
     `apply` must depend only on the machine's state and its arguments: no clock, no randomness and
     no I/O except to the machine's own state. All methods run on the event loop and must not block.
+
+    The subclass `Machine` replicates the effects of its commands instead, and need not be deterministic.
     """
 
     @property

@@ -35,7 +35,7 @@ from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Kind, Outcome, Reply, Request
 from mosaik.groups.credential import claims_codec
 from mosaik.machines import Counter
-from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.declarations.schedule import CancelTimer, FireTimer
 from mosaik.primitives import access
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.encoding.codec import Codec
@@ -148,6 +148,7 @@ async def test_client_cannot_submit_an_internal_command_or_a_stamp(
         link, before = await raw_link(node, Audit(), key), await settled(node)
         for payload in (
             CODEC.encode(FireTimer("visit")),
+            CODEC.encode(CancelTimer("visit")),
             stamp("other") + VISIT,
             wrap(SessionHeader(SessionOp.ACCESS, 0, change=change)),
         ):

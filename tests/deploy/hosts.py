@@ -139,6 +139,9 @@ class Host:
         assert self._node is None, "the node is already running"
         self._node = self.spawn(command, {**environment, **FAST}, **options)
 
+    def has_died(self) -> bool:
+        return self._node is not None and self._node.poll() is not None
+
     def stop(self, grace: float) -> None:
         """Send SIGTERM, and require a clean exit within `grace` seconds."""
         assert self._node is not None, "the node is not running"

@@ -91,6 +91,10 @@ class Site:
                 )
         return output
 
+    def call(self, host: Host, *arguments: str) -> str:
+        """Run a `mosaik` command that needs the machine's code."""
+        return host.run(["mosaik", *arguments], self._environment(host), directory=DIRECTORY)
+
     def check(self, host: Host) -> str:
         (check,) = blocks("Check the cluster")
         return self.follow(host, check)
@@ -189,6 +193,28 @@ def test_diverged_member_is_reset_with_no_failed_request(site: Site) -> None:
         site.install(odd, "journal:Journal")
         site.follow(odd, reset, BACKUP=f"{STATE}/diverged.backup")
         site.check(leader)
+
+
+def test_timer_that_kills_each_leader_is_found_and_cancelled_in_safe_mode(site: Site) -> None:
+    enter, look, cancel, leave = blocks("A timer or migration kills the leader")
+    first = site.nodes[0]
+    for host in site.nodes:
+        site.install(host, "fuses:Fuses")
+    site.start(*site.nodes)
+    site.check(first)
+    site.call(first, "execute", "light")
+    wait_for(lambda: sum(host.has_died() for host in site.nodes) == 2)
+
+    for host in site.nodes:
+        host.kill()
+        site.follow(host, enter[1:])
+    wait_for(lambda: first.attempt(["mosaik", "status"], {}, directory=DIRECTORY)[0] == 0)
+    assert re.findall(r"burn +(\w+)", site.follow(first, look)) == ["fatal", "late"]
+    site.follow(first, cancel, KEY="fatal")
+    for host in site.nodes:
+        site.follow(host, leave)
+    site.check(first)
+    wait_for(lambda: "early late" in site.call(first, "query", "ashes"))
 
 
 def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site: Site) -> None:

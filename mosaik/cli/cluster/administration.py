@@ -208,8 +208,8 @@ async def snapshot(operator: Operator, peer: str | None, as_json: bool) -> int:
 async def upgrade(operator: Operator, as_json: bool) -> None:
     """Put the newest machine version that every member runs in force.
 
-    This is needed only with auto_upgrade = false. It cannot be undone: afterwards, a node with older
-    code refuses to start.
+    This is needed only with auto_upgrade = false, or to repeat a migration that failed. It waits until the
+    migration ends. It cannot be undone: afterwards, a node with older code refuses to start.
     """
     version = await operator.upgrade()
     text = f"machine version {version} is in force"

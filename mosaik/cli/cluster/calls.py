@@ -13,7 +13,7 @@ from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.machines import StateMachine
 from mosaik.machines.calls import name_of
-from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.declarations.schedule import TIMER_COMMANDS
 from mosaik.primitives.encoding.annotations import (
     bare_type,
     bound_fields,
@@ -80,7 +80,9 @@ async def execute(
 def _by_name(of: Any) -> dict[str, Any]:
     """Return the members of a command or query type that a client can submit."""
     records = (it for it in union_members(of) if is_record(class_in(it)))
-    return {name_of(class_in(it)): bare_type(it) for it in records if class_in(it) is not FireTimer}
+    return {
+        name_of(class_in(it)): bare_type(it) for it in records if class_in(it) not in TIMER_COMMANDS
+    }
 
 
 def _build(machine: StateMachine[Any, Any, Any], verb: str, name: str, arguments: str) -> Any:

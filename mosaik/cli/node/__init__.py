@@ -25,6 +25,7 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 @click.option(
     "--machine", metavar="MODULE:NAME", help="State machine factory.  [default: KeyValue]"
 )
+@click.option("--safe-mode", is_flag=True, help="Fire no Machine's timer and start no upgrade.")
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
 @click.option(
     "--leave-on-shutdown/--no-leave-on-shutdown",
@@ -64,6 +65,7 @@ def node(config_file: str | None, parent: int | None, **options: Any) -> None:
         "network.listen": options["listen"],
         "network.bootstrap": list(options["bootstrap"]) or None,
         "network.allow_group_access": options["allow_group_access"] or None,
+        "consensus.safe_mode": options["safe_mode"] or None,
         "monitoring.listen": options["monitoring"],
         "etcd.listen": options["etcd"],
         "storage.url": options["storage"],

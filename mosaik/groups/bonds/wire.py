@@ -258,7 +258,21 @@ class SnapshotAvailable(_Message, frozen=True, tag=19):
 
 
 class UpgradeRequest(_Message, frozen=True, tag=30):
-    """A request that the leader activate the newest machine version that every member runs."""
+    """A request that the leader activate the newest machine version that every member runs.
+
+    ``call`` identifies one call of `Group.upgrade`, which repeats its request.
+    """
+
+    call: Annotated[bytes, Meta(max_length=16)]
+
+
+class UpgradeReply(_Message, frozen=True, tag=31):
+    """The leader's reply to an `UpgradeRequest`. A ``refusal`` ends the call."""
+
+    call: Annotated[bytes, Meta(max_length=16)]
+    in_force: MachineVersion
+    is_underway: bool
+    refusal: Annotated[str, Meta(max_length=4096)]
 
 
 class SnapshotPoint(_Message, frozen=True, tag=20):
@@ -327,6 +341,7 @@ BondMessage = (
     | RepairResponse
     | Receiving
     | UpgradeRequest
+    | UpgradeReply
     | SnapshotMessage
     | SnapshotPoint
     | StateDigest

@@ -20,6 +20,7 @@ from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.state import FENCED
+from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_connected, old_key_uses, proven_key
 from mosaik.groups.status.problems import is_disabled, is_fenced
@@ -144,6 +145,24 @@ class TakeBackup(_Operation, frozen=True, tag=6):
         return stream_group(running)
 
 
+class ListTimers(_Operation, frozen=True, tag=7):
+    """List the first timers of a `Machine`."""
+
+    limit: int
+
+    async def run(self, running: RunningGroup) -> list[TimerReport]:
+        return await list_timers(running, self.limit)
+
+
+class CancelTimer(_Operation, frozen=True, tag=8):
+    """Remove a timer. The result says whether there was one."""
+
+    key: str
+
+    async def run(self, running: RunningGroup) -> bool:
+        return await cancel_timer(running, self.key)
+
+
 class FinishKeyRotation(_Operation, frozen=True, tag=20):
     """Retire the keys before the operator's own. The result lists the members that were removed."""
 
@@ -218,7 +237,15 @@ class Revoke(_Operation, frozen=True, tag=16):
 
 #: The operations of the role "operator". All others need the newest group key itself.
 ForCredentials = (
-    GetStatus | RemoveMember | TransferLeader | TakeSnapshot | Upgrade | Reconfigure | TakeBackup
+    GetStatus
+    | RemoveMember
+    | TransferLeader
+    | TakeSnapshot
+    | Upgrade
+    | Reconfigure
+    | TakeBackup
+    | ListTimers
+    | CancelTimer
 )
 Operation = ForCredentials | Revoke | FinishKeyRotation
 

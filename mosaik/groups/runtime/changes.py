@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
 from mosaik._util.validation import did_you_mean
 from mosaik.consensus import LAST_VOTER, ChangeSettings, Done, Leave, Refused, TransferLeadership
-from mosaik.errors import ConfigError, GroupError, OutcomeUnknown
+from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, VersionNotInForce
 from mosaik.groups.config import SETTINGS, ConsensusConfig
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.membership import Configuration
@@ -17,6 +18,8 @@ from mosaik.primitives.membership import Configuration
 #: Seconds. A shorter timeout may never outlast a round trip and a sync. Nothing could then be committed,
 #: not even the entry that would undo the change.
 _MIN_TIMEOUT: Final = 0.1
+#: The most seconds between two requests for an upgrade.
+_UPGRADE_INTERVAL: Final = 0.1
 
 
 async def leave(running: RunningGroup, *, end_cluster: bool) -> None:
@@ -45,25 +48,44 @@ async def transfer(running: RunningGroup, peer: bytes | None) -> None:
 
 async def upgrade(running: RunningGroup) -> int:
     """Put the newest machine version that every member runs in force, and return it."""
-    target = 0
-    with suppress(TimeoutError):
-        async with asyncio.timeout(running.leader_timeout):
+    activation = running.host.activation
+    in_force = running.state.machine_version
+    call = secrets.token_bytes(16)
+    reason = "no leader replied"
+    try:
+        async with asyncio.timeout(running.leader_timeout) as limit:
             await running.caught_up()
             while (view := running.view) is None:
                 await running.caught_up()
-            target = running.host.activation.target(view)
-            while running.state.machine_version.value < target:
+            target = activation.target(view)
+            while in_force.value < target:
+                if (reply := activation.replies.get(call)) is None:
+                    pass
+                elif reply.in_force >= target:
+                    reason = f"this node is still applying version {target}, which is in force"
+                elif reply.refusal:
+                    raise VersionNotInForce(
+                        f"version {reply.in_force} stays in force, because {reply.refusal}"
+                    )
+                elif reply.is_underway:
+                    reason = "the leader failed during the migration"
+                    limit.reschedule(asyncio.get_running_loop().time() + running.leader_timeout)
+                else:
+                    reason = "the leader is not connected to every member"
                 # Repeat the request: the leader may change, or lack a bond for a moment.
-                running.host.activation.request_upgrade()
+                activation.request_upgrade(call)
+                interval = min(running.settings.heartbeat_interval, _UPGRADE_INTERVAL)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(running.settings.heartbeat_interval):
-                        await running.state.machine_version.until(lambda now: now >= target)
-            return running.state.machine_version.value
-    reason = "the leader is not connected to every member" if target else "no leader replied"
-    raise OutcomeUnknown(
-        f"upgrade: not confirmed within {running.leader_timeout:g} s, probably because {reason}. "
-        "Calling it again is safe"
-    )
+                    async with asyncio.timeout(interval):
+                        await in_force.until(lambda now: now >= target)
+            return in_force.value
+    except TimeoutError:
+        raise OutcomeUnknown(
+            f"upgrade: not confirmed within {running.leader_timeout:g} s, probably because "
+            f"{reason}. Calling it again is safe"
+        ) from None
+    finally:
+        activation.replies.pop(call, None)
 
 
 async def _request_change(

@@ -75,6 +75,7 @@ from mosaik.groups.bonds.wire import (
     SnapshotMessage,
     SnapshotPoint,
     StateDigest,
+    UpgradeReply,
     UpgradeRequest,
     Wake,
 )
@@ -244,8 +245,8 @@ class Driver:
             self._repair_fetcher.on_message(bond, message)
         elif isinstance(message, SnapshotMessage):
             self._transfers.on_message(bond, message)
-        elif isinstance(message, UpgradeRequest):
-            self._host.activation.poll(is_requested=True)
+        elif isinstance(message, UpgradeRequest | UpgradeReply):
+            self._host.activation.on_message(bond, message)
         elif isinstance(message, SnapshotPoint | StateDigest):
             self._snapshots.digests.on_message(bond, message)
         elif isinstance(message, Quiesce | Wake):

@@ -67,7 +67,7 @@ CATALOG: Final = {
     "diverged": (
         "critical",
         "The state of {member} differs from this node's at index {index}.",
-        "Find out why the state machine is not deterministic. Then replace the members that "
+        "Find the cause, such as a StateMachine that is not deterministic. Then replace the members that "
         "differ from the majority.",
     ),
     "not_bootstrapped": (
@@ -149,6 +149,22 @@ CATALOG: Final = {
         "warning",
         "The snapshot store has not answered for {seconds:g} s, so the log keeps growing.",
         "Check its volume, or its server and the link to it. The node continues when the call returns.",
+    ),
+    "safe_mode": (
+        "warning",
+        "This node is in safe mode: as the leader, it fires no timer and refuses upgrades.",
+        "Deploy a fix, or use `mosaik timer list` and `mosaik timer cancel`. Then restart the node "
+        "without safe_mode.",
+    ),
+    "migrating": (
+        "warning",
+        "This node is migrating the state to version {version}, so commands wait.",
+        "Wait. If migrate() hangs, restart the nodes with safe_mode, and deploy a fix.",
+    ),
+    "migration_failed": (
+        "warning",
+        "The migration to version {version} failed with {error}, so the old version stays in force.",
+        "The node's log has the traceback. Deploy a fix, or correct the data and run `mosaik upgrade`.",
     ),
     "unserved_logs": (
         "warning",
@@ -265,6 +281,17 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_stalled", seconds=STALL_TIMEOUT)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
+    yield from _upgrade_problems(running, view)
+
+
+def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
+    activation = running.host.activation
+    if running.config.consensus.safe_mode:
+        yield problem("safe_mode")
+    elif failure := activation.failure:
+        yield problem("migration_failed", version=failure.version, error=failure.error)
+    elif running.host.leader is not None and (version := activation.pending_version(view)):
+        yield problem("migrating", version=version)
 
 
 def _describe_split(running: RunningGroup) -> str:

@@ -26,7 +26,7 @@ from mosaik.machines.declarations.annotations import (
     require_supported,
 )
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
-from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.declarations.state import Attribute, DeclaredState, StateDescriptor
 from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
 from mosaik.machines.values.sets import stable_set_type
@@ -122,7 +122,7 @@ class Definition:
                 )
             table = self.commands if method.base is Command else self.queries
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
-        self.command_type: Final = _union([*self.commands, FireTimer])
+        self.command_type: Final = _union([*self.commands, *TIMER_COMMANDS])
         self.query_type: Final = _union([*self.queries])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
         self.state: Final = DeclaredState(self._attributes(bases, members))

@@ -47,12 +47,45 @@ class FireTimer(
     key: str
 
 
+class CancelTimer(
+    msgspec.Struct,
+    Command[bool],
+    InternalCommand,
+    frozen=True,
+    tag="@cancel_timer",
+    tag_field=NAME_FIELD,
+    forbid_unknown_fields=True,
+):
+    """The log entry with which an operator removes the timer `key`. It returns whether there was one."""
+
+    key: str
+
+
+#: The commands that every `Machine` has besides its own.
+TIMER_COMMANDS: Final = (FireTimer, CancelTimer)
+
+
+class _Named(msgspec.Struct):
+    name: str = msgspec.field(name=NAME_FIELD)
+
+
 class Timer(NamedTuple):
     """An encoded command, and the log time from which it may run."""
 
     due_ms: int
     key: str
     command: bytes
+
+    @property
+    def command_name(self) -> str:
+        return msgspec.msgpack.decode(self.command, type=_Named).name
+
+
+def check_timer_key(key: object) -> str:
+    """Return a valid key, or raise `ConfigError`."""
+    if not isinstance(key, str) or len(key) > _MAX_KEY:
+        raise ConfigError(f"key must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
+    return key
 
 
 def _size(timer: Timer | None) -> int:
@@ -99,8 +132,7 @@ class TimerChanges:
 
     def start(self, key: object, command: bytes, now_ms: int, after: object) -> None:
         """Stage a timer. Raise `ConfigError` if it exceeds a limit."""
-        if not isinstance(key, str) or len(key) > _MAX_KEY:
-            raise ConfigError(f"key must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
+        key = check_timer_key(key)
         if not isinstance(after, int | float) or not abs(after) <= _MAX_DELAY:
             raise ConfigError(f"after must be seconds up to {_MAX_DELAY:g}, not {after!r:.100}")
         key = key.encode().decode()  # A subclass of str may not survive a snapshot.

@@ -37,6 +37,7 @@ from mosaik.machines.context import ApplyContext
 from mosaik.machines.declarations.definition import Definition
 from mosaik.machines.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.declarations.schedule import (
+    CancelTimer,
     FireTimer,
     Timer,
     TimerChanges,
@@ -74,6 +75,13 @@ class Draft:
 
     def timer(self, key: str) -> Timer | None:
         return find_timer(self.rows, key)
+
+    def remove_timer(self, key: str) -> list[Change]:
+        """Remove a timer if it exists, and return the changes."""
+        removal = TimerChanges(self.rows)
+        removal.stage(key, None)
+        self.rows.apply(changes := removal.changes())
+        return changes
 
 
 class Evaluated(NamedTuple):
@@ -191,9 +199,11 @@ class Runner:
             if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
                 effects = Effects(Status.SUCCEEDED, None)
                 return Evaluated(effects, encode_effects(effects), None)
-            removal = TimerChanges(draft.rows)
-            removal.stage(timer.key, None)
-            draft.rows.apply(fired := removal.changes())
+            fired = draft.remove_timer(timer.key)
+        elif type(command) is CancelTimer:
+            removal = draft.remove_timer(command.key)
+            effects = Effects(Status.SUCCEEDED, bool(removal), removal)
+            return Evaluated(effects, encode_effects(effects), None)
         transaction = self._begin(draft, context, budget)
         try:
             effects = self._evaluate(transaction, command, timer)

@@ -30,7 +30,7 @@ from hypothesis.errors import Flaky, HypothesisException
 from mosaik.errors import MosaikError, Rejected
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines.calls import Command, Query
-from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.annotations import class_in, union_members
 from mosaik.primitives.encoding.codec import Codec
@@ -142,7 +142,7 @@ class Search:
             member: Codec(of, strict=True)
             for of, base in ((machine.command_type, Command), (machine.query_type, Query))
             for member in union_members(of)
-            if issubclass(class_in(member), base) and member is not FireTimer
+            if issubclass(class_in(member), base) and member not in TIMER_COMMANDS
         }
         self._refusals: dict[Any, Exception | None] = {}
         self._passed: list[_Run] = []

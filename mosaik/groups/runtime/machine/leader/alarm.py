@@ -30,6 +30,9 @@ class Alarm:
         #: The first timer of the last round, and the loop time from which it may be proposed again.
         self._first: Timer | None = None
         self._retry_at = 0.0
+        #: It starts at one and doubles. A timer that kills the process takes its round with it, but
+        #: after a few restarts it is the first in the schedule, where an operator finds it.
+        self._round_size = 1
 
     def poll(self, first: Timer, now: float, time_ms: int) -> None:
         """Start a round, or schedule a turn for it. ``time_ms`` is the log time at the loop time ``now``."""
@@ -44,10 +47,11 @@ class Alarm:
         self._first, self._retry_at = first, now + _RETRY_DELAY
         proposed: list[asyncio.Future[Any]] = []
         with suppress(Offline):
-            for timer in islice(self._runner.timers(), _ROUND):
+            for timer in islice(self._runner.timers(), self._round_size):
                 if timer.due_ms > time_ms:
                     break
                 proposed.append(self._propose(FireTimer(timer.key)))
+        self._round_size = min(2 * self._round_size, _ROUND)
         # The outcomes do not matter: a timer that has not fired is still in the schedule.
         self._round = asyncio.gather(*proposed, return_exceptions=True)
         self._round.add_done_callback(lambda _: self._turns.request())

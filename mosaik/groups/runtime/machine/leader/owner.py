@@ -73,6 +73,8 @@ class MachineLeader:
                 port.turns.request()
             else:
                 port.turns.request_by(deadline)
+        if port.config.consensus.safe_mode:
+            return
         if self._applier.is_readable and (timer := self._runner.next_timer()) is not None:
             now = self._loop.time()
             self._alarm.poll(timer, now, port.core.log_time(now))

@@ -13,6 +13,9 @@ A member can still be rolled back between the leader's decision and the commit. 
 The leader proposes only when it has applied everything that earlier leaders committed, and has one
 proposal outstanding at most. A duplicate would be harmless, because the version never decreases.
 
+**Requests.** A call of `Group.upgrade` repeats its request, and the leader answers each with its progress.
+After a failed migration, only a call that the leader has not seen before starts another.
+
 **The gate.** The version in force never decreases. A command that fits the version that this node has applied
 therefore fits at any later position in the log, and passes at once.
 
@@ -24,13 +27,15 @@ A query is judged when it runs, which for a strong query is after its own barrie
 """
 
 import logging
+from collections import deque
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import Refused, Submit, View
 from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
+from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
-from mosaik.groups.bonds.wire import MachineInfo, UpgradeRequest
+from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.leader.evaluator import Evaluator
 from mosaik.groups.runtime.port import CorePort, Reply
@@ -42,6 +47,10 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.session_header import SessionOp, unwrap
 
 log = logging.getLogger("mosaik.groups")
+
+#: The most calls of `Group.upgrade` that a leader remembers, and the characters of a failure that they get.
+_MAX_CALLS: Final = 1024
+_MAX_REASON: Final = 2048
 
 
 class VersionGate:
@@ -92,6 +101,14 @@ class VersionGate:
         return None
 
 
+class MigrationFailure(NamedTuple):
+    """The version that `Machine.migrate` did not reach, the class of its exception, and a description."""
+
+    version: int
+    error: str
+    reason: str
+
+
 class Activation:
     """The activation of machine versions, as one node sees it."""
 
@@ -104,16 +121,31 @@ class Activation:
         self._gate = gate
         self._code = applier.code
         self._bonds = port.bonds
-        auto_upgrade = port.config.consensus.auto_upgrade
+        self._is_safe_mode = port.config.consensus.safe_mode
+        auto_upgrade = port.config.consensus.auto_upgrade and not self._is_safe_mode
         self._own = MachineInfo(self._code.version, auto_upgrade=auto_upgrade)
         self.schemas = SchemaCheck(self._code.schemas, self._status, auto_upgrade=auto_upgrade)
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
         self._was_refused = False
-        self.failure: ApplyError | None = None
-        """Why this node's last `Machine.migrate` failed. Only a request tries it again."""
+        self._failure: MigrationFailure | None = None
+        self._seen_calls: deque[bytes] = deque(maxlen=_MAX_CALLS)
+        self.replies: Final[dict[bytes, UpgradeReply | None]] = {}
+        """The reply since each call's last `request_upgrade`. The caller removes its entry."""
         #: The version and the encoded record that `initial_record` returned last.
         self._initial = (0, b"")
+
+    @property
+    def failure(self) -> MigrationFailure | None:
+        """This node's last failed migration, until that is tried again or another leader's succeeds."""
+        failure = self._failure
+        return failure if failure and failure.version > self._applier.version else None
+
+    def pending_version(self, view: View) -> int | None:
+        """Return the version that this node is putting in force as the leader."""
+        cluster_id, term, version = self._proposed
+        is_own = view.is_leader and (cluster_id, term) == (view.cluster_id, view.term)
+        return version if is_own and version > self._applier.version else None
 
     def initial_record(self) -> bytes:
         """Return the record for a new cluster: the newest version that all bonded peers implement."""
@@ -190,14 +222,40 @@ class Activation:
         if refusal is not None and view is not None and self.is_current(view):
             raise CodecError(str(refusal))
 
-    def request_upgrade(self) -> None:
+    def request_upgrade(self, call: bytes) -> None:
         """Ask the leader, which may be this node, to activate the version that all members run."""
         view = self._port.view
         bond = self._port.bonds.get(view.leader.peer) if view and view.leader else None
         if bond is not None:
-            bond.send(UpgradeRequest())
+            self.replies[call] = None
+            bond.send(UpgradeRequest(call))
+        else:
+            self.replies[call] = self._answer(call)
+
+    def on_message(self, bond: Bond, message: UpgradeRequest | UpgradeReply) -> None:
+        if isinstance(message, UpgradeRequest):
+            if (reply := self._answer(message.call)) is not None:
+                bond.send(reply)
+        elif message.call in self.replies:
+            self.replies[message.call] = message
+
+    def _answer(self, call: bytes) -> UpgradeReply | None:
+        view = self._port.view
+        if view is None or not view.is_leader:
+            return None
+        if call not in self._seen_calls:
+            self._seen_calls.append(call)
+            self._failure = None
+        refusal = ""
+        leader = self._port.peer.short
+        if self._is_safe_mode:
+            refusal = f"the leader {leader} is in safe mode. Restart the nodes without safe_mode"
+        elif failure := self.failure:
+            refusal = f"{failure.reason}. The log of {leader} has the traceback. Deploy a fix"
         else:
             self.poll(is_requested=True)
+        is_underway = self.pending_version(view) is not None
+        return UpgradeReply(call, self._applier.version, is_underway, refusal)
 
     def poll(self, *, is_requested: bool = False) -> None:
         """At the leader, append a record if one is due. A request overrides ``auto_upgrade``."""
@@ -222,13 +280,14 @@ class Activation:
         if self._evaluator is None:
             self._port.push(Submit(self._port.expect(self._on_reply), [record], EntryKind.VERSION))
         else:
-            self.failure = None
             self._evaluator.upgrade(version, record, self._on_migration_failed)
             self._port.turns.request()
 
     def _on_migration_failed(self, error: ApplyError) -> None:
+        _, _, version = self._proposed
         self._proposed = (b"", 0, 0)
-        self.failure = error
+        kind = type(error.__cause__).__name__
+        self._failure = MigrationFailure(version, kind, str(error)[:_MAX_REASON])
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
         log.error(message, self._port.name, error, self._applier.version, exc_info=error.__cause__)
 

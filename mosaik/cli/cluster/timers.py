@@ -1,0 +1,48 @@
+"""``mosaik timer``: list and cancel the timers of a `Machine`."""
+
+from datetime import UTC, datetime
+
+import click
+
+from mosaik.cli.cluster.connection import Exit, with_operator
+from mosaik.cli.options import json_option
+from mosaik.cli.output import format_table, print_result, printable
+from mosaik.client.operator import Operator
+
+
+@click.group()
+def timer() -> None:
+    """List and cancel the timers of a running Machine.
+
+    Both need a quorum. If a timer kills each leader, first start the nodes with --safe-mode.
+    """
+
+
+@timer.command("list")
+@with_operator
+@click.option("--limit", default=20, show_default=True, help="The most to list, up to 1000.")
+@json_option
+async def list_timers(operator: Operator, limit: int, as_json: bool) -> None:
+    """List the timers in the order in which they will fire."""
+    timers = await operator.timers(limit)
+    rows = [(_format_time(it.due_ms), printable(it.command), printable(it.key)) for it in timers]
+    print_result(timers, format_table([("DUE", "COMMAND", "KEY"), *rows]), as_json=as_json)
+
+
+@timer.command()
+@with_operator
+@click.argument("key")
+@json_option
+async def cancel(operator: Operator, key: str, as_json: bool) -> int:
+    """Remove the timer KEY on every member, without running its command.
+
+    Exits with status 5 if there is no such timer.
+    """
+    found = await operator.cancel_timer(key)
+    text = f"cancelled {key!r}" if found else f"no timer {key!r}; `mosaik timer list` shows them"
+    print_result({"cancelled": found}, text, as_json=as_json)
+    return Exit.OK if found else Exit.NOT_FOUND
+
+
+def _format_time(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")

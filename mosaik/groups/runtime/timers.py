@@ -1,0 +1,65 @@
+"""An operator's access to the timers of a `Machine`. It runs no code of the application."""
+
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from mosaik.errors import ConfigError
+from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.machines.declarations.schedule import CancelTimer, check_timer_key
+from mosaik.machines.evaluation.runner import Runner
+from mosaik.machines.state_machine import internals_of
+
+_MAX_LISTED: Final = 1000
+
+
+class TimerReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A timer of a `Machine` that has not fired.
+
+    Attributes:
+        key: The key that was passed to `Machine.schedule`.
+        due_ms: The log time from which it may fire, in milliseconds since 1970.
+        command: The name of its command.
+    """
+
+    key: str
+    due_ms: int
+    command: str
+
+
+def check_limit(limit: object) -> int:
+    """Return a valid number of timers to list, or raise `ConfigError`."""
+    if type(limit) is not int or not 1 <= limit <= _MAX_LISTED:
+        raise ConfigError(f"limit must be an integer from 1 to {_MAX_LISTED}, not {limit!r:.100}")
+    return limit
+
+
+async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
+    """Return the first timers in firing order, as a strong query would."""
+    runner = _require_runner(running)
+    check_limit(limit)
+    await running.requests.catch_up()
+    while not running.host.applier.is_readable:  # A restore may have begun since.
+        await running.requests.catch_up()
+    return [
+        TimerReport(key=each.key, due_ms=each.due_ms, command=each.command_name)
+        for each in islice(runner.timers(), limit)
+    ]
+
+
+async def cancel_timer(running: RunningGroup, key: str) -> bool:
+    """Remove a timer through the log. Return False if there was none."""
+    _require_runner(running)
+    command = CancelTimer(check_timer_key(key))
+    applied = await running.requests.execute_in_session(command, None, None)
+    return bool(applied.result)
+
+
+def _require_runner(running: RunningGroup) -> Runner:
+    if (runner := internals_of(running.machine).runner) is None:
+        raise ConfigError(
+            f"only a Machine has timers, and this group runs {type(running.machine).__name__}; "
+            "select another group"
+        )
+    return runner
