@@ -126,6 +126,8 @@ nav:
   - Explanation:
       - explanation/architecture.md
       - explanation/guarantees.md
+      - explanation/machine-or-state-machine.md
+      - explanation/effects.md
       - explanation/consensus.md
       - explanation/membership.md
       - explanation/storage.md

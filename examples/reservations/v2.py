@@ -40,7 +40,7 @@ class Seats(Machine, name="seats", version=2):
     def reserve(self, order: Order) -> Reservation:
         if order.seat in self.reservations:
             raise Rejected(f"{order.seat} is taken")
-        if self.context.version >= 2:  # Older entries keep their meaning when they are replayed.
+        if self.context.version >= 2:  # Until then, `seats_held` is not filled in.
             held = self.seats_held.get(order.guest, 0)
             if held >= SEATS_PER_GUEST:
                 raise Rejected(f"{order.guest} already has {held} seats")

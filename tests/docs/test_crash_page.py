@@ -15,14 +15,6 @@ from tests.docs.pages import DOCS, ROOT, files, python_blocks
 
 PAGE = DOCS / "how-to" / "test-crash-recovery.md"
 
-#: The page's edit that makes the machine nondeterministic.
-ORIGINAL = "        return left\n\n    @query"
-BROKEN = """        if random.random() < 0.5:
-            self.accounts["bonus"] = self.accounts.get("bonus", 0) + 1
-        return left
-
-    @query"""
-
 
 @pytest.fixture(autouse=True)
 def sqlite() -> None:
@@ -47,7 +39,7 @@ def run(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 def write(directory: Path) -> Path:
     for name, text in files(PAGE).items():
         (directory / name).write_text(text)
-    return directory / "bank.py"
+    return directory / "check_dice.py"
 
 
 @pytest.mark.slow
@@ -69,29 +61,21 @@ def test_cluster_test_of_the_upgrade_page_passes(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_nondeterministic_machine_is_reported_with_the_differing_states(tmp_path: Path) -> None:
-    bank = write(tmp_path)
-    text = bank.read_text()
-    assert ORIGINAL in text
-    assert BROKEN.partition("\n\n")[0] in PAGE.read_text()
-    bank.write_text("import random\n\n" + text.replace(ORIGINAL, BROKEN))
-    done = run(tmp_path, "-k", "balances_are_never_stale")
+    done = run(tmp_path, write(tmp_path).name)
     assert done.returncode == 1, done.stdout
-    assert "the replicas differ in accounts" in done.stdout
-    shown = set(re.findall(r"node-\d: accounts = (\{.*\})$", done.stdout, re.MULTILINE))
+    assert "the replicas differ in total" in done.stdout
+    shown = set(re.findall(r"node-\d: total = (\d+)$", done.stdout, re.MULTILINE))
     assert len(shown) > 1, "the states are shown, and differ"
 
 
 @pytest.mark.slow
 def test_failed_assertion_gets_a_note_with_the_differing_states(tmp_path: Path) -> None:
-    """The page's own assertion fails first: it comes before the comparison."""
-    bank = write(tmp_path)
-    text, paid = bank.read_text(), "+ amount\n"
-    assert text.count(paid) == 1
-    chance = "+ amount + random.randrange(1, 10**6)\n"
-    bank.write_text("import random\n\n" + text.replace(paid, chance))
-    done = run(tmp_path, "-k", "survive_a_killed_leader")
+    check = write(tmp_path)
+    comparison = "await assert_replicas_agree(cluster)"
+    check.write_text(check.read_text().replace(comparison, "assert await leader.query(None) == -1"))
+    done = run(tmp_path, check.name)
     assert done.returncode == 1, done.stdout
-    assert re.search(r"^E +assert \d+ == 70$", done.stdout, re.MULTILINE)
+    assert re.search(r"^E +assert \d+ == -1$", done.stdout, re.MULTILINE)
     assert re.search(
-        r"^E +after entry \d+, the replicas differ in accounts$", done.stdout, re.MULTILINE
+        r"^E +after entry \d+, the replicas differ in total$", done.stdout, re.MULTILINE
     )
