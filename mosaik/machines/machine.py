@@ -50,7 +50,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     copy of the default. Only the leader runs a command, and the log holds the rows that it changed. A
     `dict`, `set`, `deque` or `Table` has a row per element, and any other attribute is one row. A command
     that raises changes nothing. It may use clocks and random values, but must not block or do I/O,
-    because it may run again after a change of leader. For state that cannot be declared, write a `StateMachine`.
+    because it may run again after a change of leader. For state that cannot be declared, write a
+    `StateMachine`.
 
     Once an instance has joined a group, its attributes are copies of the applied state outside commands
     and queries, and cannot be assigned.
