@@ -144,6 +144,13 @@ def _endure(number: int) -> Mapping[str, int]:
     return {"minutes": 60}
 
 
+def _mixed_code(number: int) -> Mapping[str, int]:
+    """Run three members with different bodies of the same commands, for ten minutes of faults."""
+    command = [sys.executable, "-m", "tests.processes.mixed_code", "--seed", str(number)]
+    done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
+    return {name: int(count) for name, count in json.loads(done.stdout).items()}
+
+
 def _clients(check: str) -> Callable[[int], Mapping[str, int]]:
     def run(number: int) -> Mapping[str, int]:
         command = [sys.executable, "-m", "tests.processes.support.clients", check]
@@ -223,6 +230,9 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         )
     },
     "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
+    "mixed-code": SoakPart(
+        "ten minutes of faults while each member runs other code", 1, _mixed_code
+    ),
     "state": SoakPart(
         "20,000 random machines, restored and snapshotted", 20, _state, "mosaik.machines.machine"
     ),
