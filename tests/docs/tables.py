@@ -41,6 +41,8 @@ def _scenario_changes(bug: SimulatedBug) -> str:
         changes.append("`--upgrades`")
     if bug.coordination:
         changes.append("`--coordination`")
+    if bug.machine:
+        changes.append("`--machine`")
     if bug.exceptions:
         changes.append("`--exceptions`")
     if len(bug.ignored) > 3:

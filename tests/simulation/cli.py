@@ -34,6 +34,7 @@ class _Kind(NamedTuple):
     upgrades: bool
     coordination: bool
     exceptions: bool
+    machine: bool
 
     def scenario(self, seed: int) -> Scenario:
         return scenario_for_seed(seed, **self._asdict())
@@ -65,6 +66,9 @@ class _Kind(NamedTuple):
 )
 @click.option(
     "--exceptions", is_flag=True, help="Send commands that raise in every seed, not one in five."
+)
+@click.option(
+    "--machine", is_flag=True, help="Run a Machine with random code, timers and migrations."
 )
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
@@ -100,6 +104,7 @@ def simulate(
     upgrades: bool,
     coordination: bool,
     exceptions: bool,
+    machine: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -116,10 +121,10 @@ def simulate(
     situations to be meaningful.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
-    kind = _Kind(quorum_loss, upgrades, coordination, exceptions)
+    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine)
     if sum(kind) > 1:
         raise click.UsageError(
-            "--quorum-loss, --upgrades, --coordination and --exceptions cannot be combined"
+            "--quorum-loss, --upgrades, --coordination, --exceptions and --machine cannot be combined"
         )
     if trace or changes:
         if seed is None:

@@ -10,13 +10,20 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TextIO
 
 from tests.simulation.checks import Property, Violation
-from tests.simulation.scenario import Scenario, draw_scenario, with_coordination, with_exceptions
+from tests.simulation.scenario import (
+    Scenario,
+    draw_scenario,
+    with_coordination,
+    with_exceptions,
+    with_machine,
+)
 from tests.simulation.seeds import SeedResult
 from tests.simulation.simulation import Simulation
 
 __all__ = [
     "MIN_COORDINATION_COVERAGE",
     "MIN_COVERAGE",
+    "MIN_MACHINE_COVERAGE",
     "MIN_UPGRADE_COVERAGE",
     "ShrinkResult",
     "min_coverage",
@@ -71,12 +78,33 @@ MIN_COORDINATION_COVERAGE: Final = {
     "elections": 1.0,
     "installs": 1.0,
 }
+#: The same for seeds with a `Machine`.
+MIN_MACHINE_COVERAGE: Final = {
+    "tips compared": 50.0,
+    "uncommitted runs": 2.0,
+    "slices cut short": 5.0,
+    "commands fed": 10.0,
+    "queries": 10.0,
+    "events watched": 10.0,
+    "timers fired": 5.0,
+    "skipped: known key": 3.0,
+    "skipped: revoked caller": 1.0,
+    "skipped: out of sequence": 1.0,
+    "skipped: timer not due": 0.3,
+    "error: CommandFailed": 5.0,
+    "error: TimeLimitExceeded": 0.5,
+    "migrations cut short": 0.1,
+    "migrations failed": 0.1,
+    "installs": 1.0,
+}
 
 
 def min_coverage(scenario: Scenario) -> dict[str, float]:
     """Return the minimum coverage of a batch of scenarios of this kind."""
     if scenario.quorum_loss:
         return {}
+    if scenario.machine:
+        return MIN_MACHINE_COVERAGE
     if scenario.coordination:
         return MIN_COORDINATION_COVERAGE
     return MIN_UPGRADE_COVERAGE if scenario.upgrades else MIN_COVERAGE
@@ -89,6 +117,7 @@ def scenario_for_seed(
     upgrades: bool = False,
     coordination: bool = False,
     exceptions: bool = False,
+    machine: bool = False,
 ) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
     drawn = draw_scenario(random.Random(seed), quorum_loss=quorum_loss)
@@ -96,6 +125,8 @@ def scenario_for_seed(
         return replace(
             drawn, upgrades=True, exceptions=False, snapshot_entries=drawn.snapshot_entries or 20
         )
+    if machine:
+        return with_machine(drawn)
     if exceptions:
         return with_exceptions(drawn)
     return with_coordination(drawn) if coordination else drawn
@@ -170,16 +201,19 @@ def replay_command(
         scenario: The scenario of the run. Each difference from the seed's own becomes an option.
         quorum_loss: Whether the run used `--quorum-loss`.
     """
-    upgrades = scenario is not None and scenario.upgrades
+    machine = scenario is not None and scenario.machine
+    upgrades = scenario is not None and scenario.upgrades and not machine
     coordination = scenario is not None and scenario.coordination
     drawn = scenario_for_seed(
-        seed, quorum_loss=quorum_loss, upgrades=upgrades, coordination=coordination
+        seed, quorum_loss=quorum_loss, upgrades=upgrades, coordination=coordination, machine=machine
     )
     words = [f"--seed {seed}"]
     if quorum_loss:
         words.append("--quorum-loss")
     if upgrades:
         words.append("--upgrades")
+    if machine:
+        words.append("--machine")
     if coordination:
         words.append("--coordination")
     if scenario is not None and scenario.exceptions and not drawn.exceptions:

@@ -16,6 +16,7 @@ __all__ = [
     "draw_scenario",
     "with_coordination",
     "with_exceptions",
+    "with_machine",
 ]
 
 #: Every fault type, with the default mean time between two occurrences in virtual seconds.
@@ -138,7 +139,8 @@ class Scenario:
         coordination: Run `KeyValue` instead of `Map`. Each client is a process with a `Client`, and
             has several calls in flight. See `with_coordination`.
         companion: Run a second group on the same connections. The simulated group then becomes
-            quiescent whenever it is idle. Its nodes also run a `BoxOffice`.
+            quiescent whenever it is idle.
+        machine: Run a `Machine` instead of `Map`. See `with_machine`.
     """
 
     nodes: int = 3
@@ -164,6 +166,12 @@ class Scenario:
     exceptions: bool = False
     coordination: bool = False
     companion: bool = False
+    machine: bool = False
+
+    @property
+    def has_map(self) -> bool:
+        """Whether the group runs `Map`."""
+        return not (self.coordination or self.machine)
 
     @property
     def clock_rates(self) -> tuple[float, float]:
@@ -245,6 +253,20 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
 def with_exceptions(drawn: Scenario) -> Scenario:
     """Add commands that raise. The group is durable, because a fix needs a restart of every node."""
     return replace(drawn, exceptions=True, volatile_nodes=0)
+
+
+def with_machine(drawn: Scenario) -> Scenario:
+    """Turn a scenario into one with a `Machine`, upgrades and snapshots. It keeps every fault."""
+    return replace(
+        drawn,
+        machine=True,
+        upgrades=True,
+        exceptions=False,
+        think_seconds=0.4,
+        seconds=20.0,
+        min_commands=120,
+        snapshot_entries=drawn.snapshot_entries or 10,
+    )
 
 
 def with_coordination(drawn: Scenario) -> Scenario:

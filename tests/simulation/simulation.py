@@ -15,7 +15,7 @@ A run has three phases:
    must be equal, and the client history must be linearizable (`liveness`).
 
 With `Scenario.coordination` the clients are processes of their own, which suffer faults too
-(`workload.coordination`).
+(`workload.coordination`). With `Scenario.machine` the group runs a `Machine` (`workload.box_office`).
 
 Safety properties (`checks`) are checked in every phase: after each step of a consensus core, before
 and after each write to disk, and on each response to a client.
@@ -36,6 +36,7 @@ from tests.simulation.faults.rollout import Rollout
 from tests.simulation.faults.split_bootstrap import run_split_bootstrap
 from tests.simulation.liveness import check_recovery, require_convergence
 from tests.simulation.scenario import Scenario
+from tests.simulation.workload.box_office import OfficeWorkload
 from tests.simulation.workload.clients import Clients
 from tests.simulation.workload.companion import Companion
 from tests.simulation.workload.coordination import CoordinationWorkload
@@ -86,6 +87,7 @@ class Simulation:
         self.ledger: Final = self.world.ledger
         self.clients: Final = Clients(self.world)
         self._coordination: Final = CoordinationWorkload(self.world)
+        self._office: Final = OfficeWorkload(self.world)
         self._pending: Final = PendingCalls()
         self._sessions: Final = SessionClients(self.world, self.clients, self._pending)
         budget = FaultBudget(self.world)
@@ -108,6 +110,8 @@ class Simulation:
             self._run_fault_phase()
             if self.scenario.coordination:
                 self._finish_coordination()
+            elif self.scenario.machine:
+                self._finish_machine()
             else:
                 self._run_recovery_phase()
         return self
@@ -136,6 +140,8 @@ class Simulation:
         world.network.quality = scenario.network
         if scenario.coordination:
             self._coordination.start()
+        elif scenario.machine:
+            self._office.start()
         else:
             self.clients.start(scenario.clients)
         self.faults.start()
@@ -173,6 +179,14 @@ class Simulation:
         self._coordination.active = False
         require_convergence(self.world)
         self._coordination.finish()
+
+    def _finish_machine(self) -> None:
+        self.faults.stop()
+        self._office.active = False
+        self._rollout.finish()
+        require_convergence(self.world)
+        self._office.drain()
+        self._office.check_log()
 
     def _run_recovery_phase(self) -> None:
         self.faults.stop()
@@ -215,7 +229,7 @@ class Simulation:
     async def on_joined(self, node: SimNode, group: Group[Any, Any, Any]) -> None:
         if self.scenario.companion:
             Companion(self.world, node)
-        if not self.scenario.coordination:
+        if self.scenario.has_map:
             await self._sessions.run(node, group)
 
     def on_crashed(self, node: SimNode) -> None:

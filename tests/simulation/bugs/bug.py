@@ -29,6 +29,7 @@ class SimulatedBug(Bug):
         upgrades: Use scenarios that upgrade the nodes' code.
         coordination: Use scenarios with real clients of a `KeyValue` group.
         exceptions: Use scenarios with commands that raise.
+        machine: Use scenarios with a `Machine`.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
             consequence.
     """
@@ -44,6 +45,7 @@ class SimulatedBug(Bug):
     upgrades: bool
     coordination: bool
     exceptions: bool
+    machine: bool
     ignored: frozenset[Property]
 
 
@@ -59,6 +61,7 @@ def bug(
     upgrades: bool = False,
     coordination: bool = False,
     exceptions: bool = False,
+    machine: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Register a planted bug under the name of its function. See `SimulatedBug` for the arguments."""
@@ -80,6 +83,7 @@ def bug(
                 upgrades=upgrades,
                 coordination=coordination,
                 exceptions=exceptions,
+                machine=machine,
                 ignored=frozenset(ignored),
             )
         )

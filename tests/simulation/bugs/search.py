@@ -57,6 +57,7 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
             upgrades=bug.upgrades,
             coordination=bug.coordination,
             exceptions=bug.exceptions,
+            machine=bug.machine,
         ),
         corrupt_tails=bug.corrupt_tails,
     )

@@ -15,7 +15,6 @@ from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.machines import Map
-from mosaik.machines.values.capture import Capture
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
@@ -129,16 +128,6 @@ def snapshot_is_not_isolated_from_later_commands(patch: pytest.MonkeyPatch) -> N
         yield from snapshot(machine)
 
     patch.setattr(Map, "snapshot", late_snapshot)
-
-
-@bug(Property.MACHINES_EQUAL, seeds=20)
-def declared_state_is_not_preserved_for_snapshot(patch: pytest.MonkeyPatch) -> None:
-    """The thread that writes a `Machine`'s snapshot sees what later commands do to its objects."""
-
-    def preserve(*_: object) -> None:
-        pass
-
-    patch.setattr(Capture, "preserve", preserve)
 
 
 @bug(Property.DURABLE_SNAPSHOT, seeds=5)

@@ -57,6 +57,9 @@ def after_write(ledger: Ledger, node: MonitoredNode, batch: WriteBatch[Any]) -> 
         raft.check_log_matching(ledger, ledger.cluster(hard_state.cluster_id), batch.entries)
     if batch.snapshot is not None:
         snapshot.check_recorded(ledger, node)
+        versions.check_outside_migration(
+            ledger, hard_state.cluster_id, batch.snapshot.last_included.index
+        )
         ledger.counts["snapshots" if batch.reset_to is None else "installs"] += 1
     if batch.prune_to is not None:
         ledger.counts["prunes"] += 1

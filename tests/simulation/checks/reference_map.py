@@ -15,10 +15,10 @@ from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
-from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap
+from mosaik.primitives.session_header import KEY_SIZE, SessionHeader, SessionOp, unwrap
 from tests.simulation.checks.versions import newest_record
 
-__all__ = ["ReferenceMap"]
+__all__ = ["ReferenceMap", "ReferenceSessions"]
 
 
 class ReferenceMap:
@@ -35,7 +35,7 @@ class ReferenceMap:
         decode = msgspec.msgpack.Decoder(machine.command_type).decode
         self.results: dict[int, Any] = {}
         self.positions: list[tuple[Cursor, int, int, int]] = []
-        sessions = _ReferenceSessions()
+        sessions = ReferenceSessions()
         #: By key: the index of each command on it, and the value after that command.
         self._versions: dict[str, list[tuple[int, int | None]]] = defaultdict(lambda: [(0, None)])
         record, metadata = MachineRecord(), SnapshotMetadata()
@@ -72,7 +72,7 @@ class ReferenceMap:
         return state
 
 
-class _ReferenceSessions:
+class ReferenceSessions:
     """A simple session table. A run opens few sessions, so they expire by age and never by count."""
 
     def __init__(self) -> None:
@@ -101,8 +101,8 @@ class _ReferenceSessions:
             if time_ms - last_used > SESSION_MS:
                 del self._sessions[session]
                 self._horizon = max(self._horizon, began + 1)
-        if is_next and header.key:
-            if header.key in self._keys and time_ms - self._keys[header.key] <= SESSION_MS:
+        if is_next and (key := header.key[:KEY_SIZE]):
+            if key in self._keys and time_ms - self._keys[key] <= SESSION_MS:
                 return False
-            self._keys[header.key] = time_ms
+            self._keys[key] = time_ms
         return is_next

@@ -15,7 +15,6 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import unwrap
 from mosaik.testing.linearizability import MapModel, Operation, check_linearizable
-from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.reference_map import ReferenceMap
 from tests.simulation.checks.versions import newest_record
@@ -70,7 +69,6 @@ class MachineState(NamedTuple):
         contexts: The context that was passed with each later command.
         version: The machine version that the node reports to be in force.
         migrations: The versions to which its state was migrated, in order.
-        observed: `BoxOffice.observed`, if the node runs that machine too.
     """
 
     node: str
@@ -82,7 +80,6 @@ class MachineState(NamedTuple):
     contexts: Sequence[ApplyContext]
     version: int = 1
     migrations: Sequence[int] = ()
-    observed: int | None = None
 
 
 class ResultChecker:
@@ -101,8 +98,6 @@ class ResultChecker:
         self._unique_payloads: dict[bytes, list[bytes]] = defaultdict(list)
         #: By cluster id and log index: the order of the request that was acknowledged there.
         self._order_at: dict[tuple[bytes, int], int] = {}
-        #: By cluster id: a reference machine, and its `observed` after each number of commands.
-        self._offices = defaultdict[bytes, tuple[BoxOffice, list[int]]](lambda: (BoxOffice(), [0]))
 
     def count_acknowledged_after(self, order: int) -> int:
         """Count the acknowledged commands that were sent after the request with this order."""
@@ -220,8 +215,6 @@ class ResultChecker:
             for cursor, time_ms, checksum, version in reference.positions
             if cursor.index <= applied
         ]
-        if machine.observed is not None:
-            self._require_office_matches(machine, expected)
         covered, contexts = (
             expected[: machine.restored.commands],
             expected[machine.restored.commands :],
@@ -239,18 +232,6 @@ class ResultChecker:
             Property.MACHINES_EQUAL,
             f"{machine.node} applied {len(machine.contexts)} commands up to index {applied}; expected "
             f"{len(contexts)}; first differing context (actual, expected): {mismatch}",
-        )
-
-    def _require_office_matches(self, machine: MachineState, contexts: list[ApplyContext]) -> None:
-        """Compare a node's `BoxOffice` with one that only applies, and takes no snapshots."""
-        office, observed = self._offices[machine.cluster_id]
-        for context in contexts[len(observed) - 1 :]:
-            office.apply(BoxOffice.sell(), context)
-            observed.append(office.observed)
-        self._ledger.require(
-            machine.observed == observed[len(contexts)],
-            Property.MACHINES_EQUAL,
-            f"the declared state of {machine.node} differs at applied index {machine.applied_index}",
         )
 
     def _require_committed_once(self) -> None:

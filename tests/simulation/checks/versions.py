@@ -23,6 +23,7 @@ __all__ = [
     "NEWEST_VERSION",
     "check_activation",
     "check_commands",
+    "check_outside_migration",
     "newest_record",
     "required_version",
     "version_in_force",
@@ -68,6 +69,13 @@ def check_activation(ledger: Ledger, entry: Entry[Any], configuration: Configura
             Property.ALL_MEMBERS_UPGRADED,
             f"{entry} activates version {version}, but {member.replica} has only run {newest}",
         )
+
+
+def check_outside_migration(ledger: Ledger, cluster_id: bytes, index: int) -> None:
+    """Require that a snapshot does not end with a part of a migration, which it would omit."""
+    for entry in ledger.cluster(cluster_id).committed[index - 1 : index]:
+        is_part = entry.kind is EntryKind.MIGRATION
+        ledger.require(not is_part, Property.WHOLE_MIGRATION, f"a snapshot ends with {entry}")
 
 
 def check_commands(ledger: Ledger) -> None:

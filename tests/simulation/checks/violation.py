@@ -60,6 +60,12 @@ class Property(StrEnum):
     ALL_MEMBERS_UPGRADED = "Activation Waits for Every Member"
     VERSION_IN_FORCE = "Replicas Follow the Version in Force"
 
+    # A `Machine`, whose commands run only on the leader.
+    TIP = "Tip Equals the Applied State"
+    ADMITTED_RUN = "Exactly the Admitted Commands Run"
+    COMMITTED_RUNS = "Only Committed Runs Are Seen"
+    WHOLE_MIGRATION = "No Snapshot within a Migration"
+
     # Clients of a `KeyValue` group.
     COUNTER = "Counter Is Exact"
     MONOTONIC_READS = "Weak Reads Never Go Back"

@@ -255,7 +255,7 @@ class FaultInjector:
         record()
         self._isolate({node.peer}, 1.5, 4.0)
         for _ in range(2):
-            if node.is_serving and not self._world.scenario.coordination:
+            if node.is_serving and self._world.scenario.has_map:
                 command = Map.Insert("cut off", self._rng.getrandbits(30))
                 self._clients.send(ONE_SHOT_CLIENT, node, command)
 

@@ -33,6 +33,9 @@ _CLOSE_SECONDS: Final = 6.0
 _FINISH_TIMEOUT: Final = 150.0
 #: The fraction of steps that roll a node back, if one runs code that is newer than the version in force.
 _ROLLBACK_RATE: Final = 0.15
+#: The fraction of a `Machine`'s migrations whose leader restarts, and the time within which it does.
+_INTERRUPT_RATE: Final = 0.4
+_MIGRATION_SECONDS: Final = 0.03
 
 
 class Rollout:
@@ -42,6 +45,7 @@ class Rollout:
         self._world: Final = world
         self._faults: Final = faults
         self._rng: Final = world.rng
+        world.on_migration = self._on_migration
 
     def start(self) -> None:
         """Deploy at random intervals for as long as faults are injected."""
@@ -58,6 +62,13 @@ class Rollout:
         elif in_force < NEWEST_VERSION:
             self._advance(in_force + 1)
         self.start()
+
+    def _on_migration(self) -> None:
+        """Often restart the leader between the parts. Random faults would rarely fall there."""
+        leader = self._world.random_leader()
+        if leader is not None and self._faults.active and self._rng.random() < _INTERRUPT_RATE:
+            delay = self._rng.uniform(0, _MIGRATION_SECONDS)
+            self._world.scheduler.after(delay, partial(self._faults.restart, leader))
 
     def _advance(self, version: int) -> None:
         """Deploy a version on one more node, and call `Group.upgrade` on a random one."""

@@ -67,7 +67,7 @@ def _send_command(world: World, clients: Clients, cluster_id: bytes) -> bytes:
         active = sorted({node.cluster_id for node in serving if is_active(node.cluster_id)})
         cluster_id = world.rng.choice(active) if active else b""
     members = [node for node in serving if cluster_id and node.cluster_id == cluster_id]
-    if members:
+    if members and world.scenario.has_map:
         world.ledger.counts["commands while split"] += 1
         command = Map.Insert("apart", world.rng.getrandbits(30))
         clients.send(ONE_SHOT_CLIENT, world.rng.choice(members), command)

@@ -10,6 +10,7 @@ from mosaik.coordination import lease
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.peer import SecretKey
 from tests.simulation.checks.key_value import HISTORY_EVENTS
+from tests.simulation.world.box_office import BoxOffice
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.network import BALANCERS, SimTransport
@@ -56,13 +57,15 @@ class SimClient:
         transport = SimTransport(context.network, loop, self._secret.peer)
         rng = context.rng
         has_shared_name = rng.random() < 0.5
-        client = Client(
+        client = Client[Any, Any, Any](
             NETWORK_ID,
             bootstrap=[rng.choice(BALANCERS)]
             if has_shared_name
             else rng.sample(context.addresses, 2),
             key=GROUP_KEY,
-            machine=KeyValue(history_events=HISTORY_EVENTS),
+            machine=BoxOffice()
+            if context.scenario.machine
+            else KeyValue(history_events=HISTORY_EVENTS),
             node_name=self.name,
             timeout=_TIMEOUT,
             identity=self._secret,

@@ -10,7 +10,9 @@ from zlib import crc32
 
 from tests.simulation.checks import Ledger, Property, Violation
 from tests.simulation.checks.key_value import KeyValueRecord
+from tests.simulation.checks.reference_office import ReferenceOffice
 from tests.simulation.scenario import Scenario, draw_scenario
+from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.network import SimNetwork
 from tests.simulation.world.scheduler import Scheduler
 
@@ -33,6 +35,9 @@ class RunContext:
             restores it. Watermarks are the only real files.
         hash: CRC-32 of the trace so far.
         trace_hooks: Called with each line of the trace.
+        on_migration: Called when a leader has run a `Machine`'s migration, before it appends the parts.
+        blocked_seconds: The total of all calls of `block`.
+        busy_seconds: The part of that which used the CPU.
     """
 
     def __init__(self, seed: int, scenario: Scenario | None, ignored: frozenset[Property]) -> None:
@@ -50,12 +55,32 @@ class RunContext:
         self.synced_files: Final[dict[int, bytes]] = {}
         self.hash = 0
         self.trace_hooks: Final[list[Callable[[str], None]]] = []
+        self.on_migration: Callable[[], None] = lambda: None
+        self.blocked_seconds = 0.0
+        self.busy_seconds = 0.0
+        self._offices: Final[dict[bytes, ReferenceOffice]] = {}
         self._error: Violation | None = None
 
     @property
     def now(self) -> float:
         """The virtual time in seconds."""
         return self.scheduler.now
+
+    def office(self, cluster_id: bytes) -> ReferenceOffice:
+        """Return the model of a cluster's `Machine`, creating it on first use."""
+        if cluster_id not in self._offices:
+            self._offices[cluster_id] = ReferenceOffice(self.ledger, cluster_id)
+        return self._offices[cluster_id]
+
+    def block(self, seconds: float, *, uses_cpu: bool) -> None:
+        """Make the running callback take time. Its process does nothing else until that has passed."""
+        loop = self.scheduler.current_loop
+        assert isinstance(loop, VirtualLoop)
+        self.trace(f"{loop.owner.name} blocks for {seconds} s")
+        self.blocked_seconds += seconds
+        self.busy_seconds += seconds * uses_cpu
+        loop.pause()
+        self.scheduler.after(seconds, loop.resume)
 
     def run_for(self, seconds: float) -> None:
         """Advance virtual time.

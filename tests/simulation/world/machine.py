@@ -10,7 +10,6 @@ import msgspec
 
 from mosaik.machines import ApplyContext, Map
 from mosaik.machines.state_machine import Internals
-from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version
 
@@ -36,7 +35,6 @@ class RecordingMap(Map[str, int]):
         contexts: The contexts of the commands that were applied after that snapshot.
         migrations: The versions to which the state was migrated.
         fixed_through: The number of the last flawed command that does not raise.
-        office: A `Machine` that gets one command for each of the map's, or None.
     """
 
     def __init__(self, on_snapshot: Callable[[], None], on_restore: Callable[[], None]) -> None:
@@ -44,15 +42,12 @@ class RecordingMap(Map[str, int]):
         self.restored = ContextSummary()
         self.contexts: list[ApplyContext] = []
         self.migrations: list[int] = []
-        self.office: BoxOffice | None = None
         self.fixed_through = 0
         self._on_snapshot: Final = on_snapshot
         self._on_restore: Final = on_restore
 
     def apply(self, command: Any, context: ApplyContext) -> Any:
         self.contexts.append(context)
-        if self.office:
-            self.office.apply(BoxOffice.sell(), context)
         if command.key == FLAWED_KEY and command.value > self.fixed_through:
             for key in "abcd":
                 super().apply(Map.Insert(key, -1), context)
@@ -69,21 +64,17 @@ class RecordingMap(Map[str, int]):
 
     def reset(self) -> None:
         self.restored, self.contexts = ContextSummary(), []
-        if self.office:
-            self.office.reset()
         super().reset()
 
     def snapshot(self) -> Iterable[bytes]:
         self._on_snapshot()
         summary = msgspec.msgpack.encode(self.restored.extended(self.contexts))
-        return chain([summary], self.office.snapshot() if self.office else (), super().snapshot())
+        return chain([summary], super().snapshot())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         remaining = iter(chunks)
         self.restored = msgspec.msgpack.decode(next(remaining), type=ContextSummary)
         self.contexts = []
-        if self.office:
-            self.office.restore(remaining)
         super().restore(remaining)
         self._on_restore()
 

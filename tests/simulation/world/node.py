@@ -24,9 +24,9 @@ from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage import writer
 from mosaik.transport.contract import CloseReason, Link
 from tests.simulation.checks import MonitoredNode, PlainStore
-from tests.simulation.checks.box_office import BoxOffice
 from tests.simulation.checks.results import MachineState
 from tests.simulation.checks.versions import required_version, version_in_force
+from tests.simulation.world.box_office import VERSIONS
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.disk import SimDisk
 from tests.simulation.world.key_value import RecordingKeyValue
@@ -189,6 +189,7 @@ class SimNode(MonitoredNode):
         self.join_gap: float | None = None
         self.starts = 0
         self.code_version = 1
+        self._started_version = 1
         self.fixed_through = 0
         self._context: Final = context
         self._listener: Final = listener
@@ -250,7 +251,7 @@ class SimNode(MonitoredNode):
     @property
     def running_version(self) -> int:
         """The machine version of the running process, or else of the next one."""
-        return self.code_version if self.machine is None else self.machine.version
+        return self.code_version if self.group is None else self._started_version
 
     def knows(self, request: object) -> bool:
         """Return whether the node's code has this command or query."""
@@ -273,7 +274,6 @@ class SimNode(MonitoredNode):
                 contexts=[*machine.contexts],
                 version=group.machine_version,
                 migrations=[*machine.migrations],
-                observed=machine.office.observed if machine.office else None,
             )
             self.machine_states.append(state)
 
@@ -357,6 +357,11 @@ class SimNode(MonitoredNode):
             await asyncio.sleep(gap)  # virtual time
 
     def _create_machine(self) -> StateMachine[Any, Any, Any]:
+        self._started_version = self.code_version
+        newest = self._context.ledger.newest_code
+        newest[self.peer] = max(self.code_version, newest.get(self.peer, 1))
+        if self._context.scenario.machine:
+            return VERSIONS[self.code_version](price=self._context.rng.randint(1, 99))
         if self._context.scenario.coordination:
             self.key_value = RecordingKeyValue(self._context, self.name)
             return self.key_value
@@ -365,15 +370,11 @@ class SimNode(MonitoredNode):
             self._context.scenario.exceptions
         ):  # Added attributes would disable a plain machine's snapshots.
             self.machine.fixed_through = self.fixed_through
-        if self._context.scenario.companion:
-            self.machine.office = BoxOffice()
         return self.machine
 
     def _create_map(self) -> RecordingMap:
         if not self._context.scenario.upgrades:
             return RecordingMap(self.record_machine, self._on_restore)
-        newest = self._context.ledger.newest_code
-        newest[self.peer] = max(self.code_version, newest.get(self.peer, 1))
         return VersionedMap(self.code_version, self.record_machine, self._on_restore)
 
     def _consensus_config(self) -> ConsensusConfig:

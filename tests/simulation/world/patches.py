@@ -27,6 +27,7 @@ from mosaik.storage.store.store import EngineStore
 from mosaik.transport import multiplex
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
+from tests.simulation.world.office_monitor import OfficeMonitor
 
 __all__ = ["EPOCH_MS", "FRAGMENT", "patch_system"]
 
@@ -64,7 +65,7 @@ def patch_system(
         # Each read adds a little, so that code with a time budget eventually exhausts it.
         nonlocal cpu_seconds
         cpu_seconds += cpu_rng.random() * _MAX_CPU_SECONDS
-        return monotonic() + cpu_seconds
+        return monotonic() + cpu_seconds + context.blocked_seconds
 
     def wall_ms() -> int:
         loop = scheduler.current_loop
@@ -81,7 +82,7 @@ def patch_system(
     patches: list[tuple[Any, str, Any]] = [
         (time, "monotonic", monotonic),
         (time, "perf_counter", perf_counter),
-        (time, "thread_time", lambda: 0.0),
+        (time, "thread_time", lambda: context.busy_seconds),
         (time, "time_ns", lambda: wall_ms() * 1_000_000),
         (time, "time", lambda: wall_ms() / 1000),
         (os, "urandom", context.entropy.randbytes),
@@ -97,6 +98,8 @@ def patch_system(
         (lock, "_owner", owner),
         (lifecycle, "Consensus", create_core),
     ]
+    if context.scenario.machine:
+        patches += OfficeMonitor(context).patches()
     originals = [(module, name, getattr(module, name)) for module, name, _ in patches]
     random_state, disabled_level = random.getstate(), logging.root.manager.disable
     workers = dict(writer.workers)

@@ -1,0 +1,186 @@
+"""Bugs in how the leader runs a `Machine`, and in how replicas apply its effects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from mosaik.consensus import Consensus, Submit
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.leader.evaluator import Evaluator
+from mosaik.groups.runtime.machine.leader.owner import MachineLeader
+from mosaik.groups.runtime.machine.leader.tip import Tip
+from mosaik.groups.runtime.machine.migration_parts import StagedParts
+from mosaik.groups.runtime.machine.versions.activation import VersionGate
+from mosaik.machines.evaluation.runner import Runner
+from mosaik.machines.rows.store import Rows
+from mosaik.primitives.entry import EntryKind
+from tests.planting import edits, skips
+from tests.simulation import Property
+from tests.simulation.bugs.bug import bug
+
+__all__: list[str] = []
+
+machine_bug = partial(bug, machine=True)
+
+
+def _change_new_tips(patch: pytest.MonkeyPatch, change: Callable[[Tip], object]) -> None:
+    create = Tip.__init__
+
+    def create_and_change(tip: Tip, *arguments: Any) -> None:
+        create(tip, *arguments)
+        change(tip)
+
+    patch.setattr(Tip, "__init__", create_and_change)
+
+
+@machine_bug(Property.TIP, Property.ADMITTED_RUN, seeds=3)
+def effects_are_appended_in_a_later_turn(patch: pytest.MonkeyPatch) -> None:
+    """The entry gets another time or index than its command saw, and the core does not check that."""
+    evaluate, held = MachineLeader.evaluate, dict[MachineLeader, Submit]()
+
+    def delay(leader: MachineLeader, core: Consensus, now: float, wall_ms: int) -> Submit | None:
+        if leader in held:
+            return held.pop(leader)
+        submit = evaluate(leader, core, now, wall_ms)
+        if submit is None or submit.kind is not EntryKind.COMMAND:
+            return submit
+        held[leader] = replace(submit, position=None)
+        return None
+
+    patch.setattr(MachineLeader, "evaluate", delay)
+
+
+@machine_bug(Property.ACKNOWLEDGED, Property.COMMITTED_RUNS, seeds=3)
+def batch_is_accepted_with_its_first_part(patch: pytest.MonkeyPatch) -> None:
+    """The leader promises indices to commands that it has yet to run, and then drops them."""
+    edits(
+        Evaluator._dequeue,
+        "min(len(batch.payloads), len(entries) - done)",
+        "len(batch.payloads)",
+    ).plant(patch)
+
+
+@machine_bug(Property.TIP, seeds=5)
+def tip_is_built_before_the_log_is_applied(patch: pytest.MonkeyPatch) -> None:
+    """Commands run on a state that lacks the last entries."""
+    edits(Evaluator._must_wait, "not _is_next(applier.applied, position)", "False").plant(patch)
+
+
+@machine_bug(Property.TIP, seeds=5)
+def tip_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
+    """A node that is elected again continues from the end of its earlier term."""
+    edits(Evaluator.follow, "self.drop_tip()", "self._migration = self._waited_at = None").plant(
+        patch
+    )
+    edits(Evaluator._must_wait, "self._tip = None", "self._tip.index = position.index - 1").plant(
+        patch
+    )
+
+
+@machine_bug(Property.TIP, seeds=3)
+def tip_forgets_pending_rows(patch: pytest.MonkeyPatch) -> None:
+    """It is forked from the applied state again while some of its entries are in flight."""
+    edits(Tip._refork_if_due, " and applier.applied == self.index", "").plant(patch)
+
+
+@machine_bug(Property.TIP, seeds=3)
+def tip_starts_without_sessions(patch: pytest.MonkeyPatch) -> None:
+    """A new leader does not know the sessions, idempotency keys and revocations of earlier terms."""
+
+    def keep_only_epochs(tip: Tip) -> None:
+        del tip._uncopied[1:]
+
+    _change_new_tips(patch, keep_only_epochs)
+
+
+@machine_bug(Property.ADMITTED_RUN, seeds=3)
+def revoked_caller_runs_outside_a_session(patch: pytest.MonkeyPatch) -> None:
+    """Only the commands of sessions are compared with the revocations."""
+    edits(Tip.apply, "self._sessions.access.refusal(caller)", "None").plant(patch)
+
+
+@machine_bug(Property.COMMITTED_RUNS, seeds=3)
+def tip_acknowledges_commands(patch: pytest.MonkeyPatch) -> None:
+    """Its session table shares the observers of the applied one, which answer the callers."""
+
+    def share_observers(tip: Tip) -> None:
+        vars(tip._sessions)["observers"] = tip._applier.sessions.observers
+
+    _change_new_tips(patch, share_observers)
+
+
+@machine_bug(Property.COMMITTED_RUNS, seeds=3)
+def query_reads_the_tip(patch: pytest.MonkeyPatch) -> None:
+    """A query on the leader sees the rows of commands that may never commit."""
+    query, tips = VersionGate.query, dict[Applier, Tip]()
+    _change_new_tips(patch, lambda tip: tips.update({tip._applier: tip}))
+
+    def query_tip(gate: VersionGate, request: Any) -> Any:
+        tip = tips.get(gate._applier)
+        with patch.context() as during_query:
+            if tip is not None and tip.index > gate._applier.applied:
+                during_query.setattr(tip._runner, "rows", tip._draft.rows)
+            return query(gate, request)
+
+    patch.setattr(VersionGate, "query", query_tip)
+
+
+@machine_bug(Property.LIVENESS, seeds=10)
+def slow_timer_is_not_remembered(patch: pytest.MonkeyPatch) -> None:
+    """A timer whose command blocks deposes one leader after the other."""
+    skips(Tip._remember_slow).plant(patch)
+
+
+@machine_bug(Property.ADMITTED_RUN, seeds=3)
+def timer_is_decided_on_the_applied_state(patch: pytest.MonkeyPatch) -> None:
+    """The leader overlooks the entries in flight that have fired, cancelled or replaced a timer."""
+    edits(Runner.run, "first_timer(draft.rows)", "first_timer(self.rows)").plant(patch)
+
+
+@machine_bug(Property.TIP, seeds=3)
+def failed_timer_stays_scheduled(patch: pytest.MonkeyPatch) -> None:
+    """Its removal is discarded with the other effects of its command."""
+    edits(Runner.run, ", fired)", ")").plant(patch)
+
+
+@machine_bug(Property.TIP, seeds=3)
+def event_revision_omits_pending_events(patch: pytest.MonkeyPatch) -> None:
+    """A command sees the revision of the applied state."""
+    edits(Runner._begin, "draft.event_revision", "self.history.revision").plant(patch)
+
+
+@machine_bug(Property.COMMITTED_RUNS, seeds=3)
+def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
+    """Each part changes the applied rows at once."""
+    edits(Runner.stage, "self._visible_rows().fork()", "self.rows").plant(patch)
+
+
+@machine_bug(Property.COMMITTED_RUNS, seeds=10)
+def unfinished_migration_is_kept(patch: pytest.MonkeyPatch) -> None:
+    """The parts of a deposed leader appear together with those of the next one."""
+    edits(StagedParts.discard, "self._runner.discard_staged()", "pass").plant(patch)
+
+
+@machine_bug(Property.WHOLE_MIGRATION, seeds=5)
+def snapshot_is_taken_within_a_migration(patch: pytest.MonkeyPatch) -> None:
+    """It lacks the parts so far, whose entries are then pruned."""
+
+    async def do_not_wait(_: Applier) -> None:
+        pass
+
+    patch.setattr(Applier, "wait_until_whole", do_not_wait)
+
+
+@machine_bug(Property.MACHINES_EQUAL, seeds=5)
+def rows_are_not_forked_for_snapshot(patch: pytest.MonkeyPatch) -> None:
+    """The thread that writes a `Machine`'s snapshot sees the effects of later commands."""
+    edits(
+        Rows.snapshot,
+        "self.fork()._drain()",
+        "(it for rows in [self] for it in rows.fork()._drain())",
+    ).plant(patch)

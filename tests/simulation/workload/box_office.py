@@ -1,0 +1,311 @@
+"""The workload of `Scenario.machine`: every way to call a `Machine`, with each answer checked by its model.
+
+Each member calls its own handle, and one further process has a `Client`. Calls do not wait for each other,
+so an isolated leader keeps running commands that never commit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import count
+from typing import Any, Final
+
+import msgspec
+
+from mosaik.client import Client
+from mosaik.errors import (
+    BatchRejected,
+    GroupTerminated,
+    IdempotencyConflict,
+    Offline,
+    OutcomeUnknown,
+    PermissionDenied,
+    QueryOffline,
+    Rejected,
+)
+from mosaik.groups import Consistency, Group
+from mosaik.machines.events import EventRequest
+from mosaik.primitives.access import Access
+from mosaik.primitives.position import Applied
+from tests.simulation.checks import Property
+from tests.simulation.checks.reference_office import Action, Outcome, ReferenceOffice
+from tests.simulation.world.box_office import BoxOffice
+from tests.simulation.world.client import SimClient
+from tests.simulation.world.node import SimNode
+from tests.simulation.world.world import World
+
+__all__ = ["OfficeWorkload"]
+
+_Member = Group[Any, Any, Any]
+_Handle = _Member | Client[Any, Any, Any]
+
+_SEATS: Final = 4
+_WEIGHTS: Final = {
+    Action.SELL: 60,
+    Action.LOOK: 5,
+    Action.REFUND: 10,
+    Action.REJECT: 10,
+    Action.RAISE: 10,
+    Action.SPIN: 1,
+    Action.SLEEP: 0.3,
+}
+_TIMER_RATE: Final = 0.3
+# All times are in virtual seconds.
+_TIMEOUTS: Final = (0.5, 2.0, 6.0)
+_FINISH_TIMEOUT: Final = 30.0
+_POLL_SECONDS: Final = 0.25
+#: The errors with which a call may fail while there are faults.
+_UNAVAILABLE: Final = (Offline, OutcomeUnknown, QueryOffline, GroupTerminated)
+
+
+class OfficeWorkload:
+    """All callers of a run. While it is `active`, they start new calls."""
+
+    def __init__(self, world: World) -> None:
+        self.active = False
+        self._world: Final = world
+        self._rng: Final = world.rng
+        self._serial: Final = count(1)
+        self._calls: Final[dict[asyncio.Task[None], str]] = {}
+        #: The commands that were sent under a key, which any process may repeat.
+        self._keyed: Final[list[tuple[str, Any]]] = []
+        #: By request: the only index at which it may be admitted, or None if it was refused.
+        self._promised: Final[dict[int, int | None]] = {}
+        #: Lists of requests that were sent in this order through one handle.
+        self._sequences: Final[list[list[int]]] = []
+        self._caller_number = 0
+
+    def start(self) -> None:
+        """Start the client and the members' calls."""
+        self.active = True
+        process = SimClient(self._world, "c1", self._run_client)
+        self._world.client_processes.append(process)
+        process.start()
+        self._call_member()
+
+    def _call_member(self) -> None:
+        if not self.active:
+            return
+        world, rng = self._world, self._rng
+        node = world.random_leader() if rng.random() < 0.3 else world.random_node()
+        if node is not None and node.is_serving and not node.closing:
+            steps = (*self._common_steps(), self._feed, self._execute_as_caller)
+            self._start_on(node, rng.choice(steps))
+        rate = world.scenario.clients / world.scenario.think_seconds
+        world.scheduler.after(rng.expovariate(rate), self._call_member)
+
+    async def _run_client(self, process: SimClient, client: Client[Any, Any, Any]) -> None:
+        while self.active:
+            self._start(process.name, partial(self._rng.choice(self._common_steps()), client))
+            await asyncio.sleep(self._rng.expovariate(1 / self._world.scenario.think_seconds))
+
+    def _common_steps(self) -> list[Callable[[_Handle], Awaitable[None]]]:
+        return [self._execute, self._execute_many, self._execute_with_key, self._read]
+
+    def _start_on(self, node: SimNode, step: Callable[[_Member], Awaitable[None]]) -> None:
+        assert node.loop is not None
+        assert node.group is not None
+        node.loop.call_soon(self._start, node.name, partial(step, node.group))
+
+    def _start(self, name: str, call: partial[Awaitable[None]]) -> None:
+        description = f"{call.func.__name__} at {name}"
+
+        async def run() -> None:
+            try:
+                await call()
+            except _UNAVAILABLE as error:
+                self._world.ledger.counts[f"error: {type(error).__name__}"] += 1
+            except Exception as error:  # reported as a violation
+                self._world.report_error(error, description)
+
+        task = asyncio.create_task(run())
+        self._calls[task] = description
+        task.add_done_callback(self._calls.pop)
+
+    @property
+    def _model(self) -> ReferenceOffice:
+        """The model of the cluster in use. Any other was abandoned before its first command."""
+        clusters = self._world.ledger.clusters.values()
+        cluster = max(
+            clusters, key=lambda it: (it.abandoned_for is None, len(it.committed)), default=None
+        )
+        model = self._world.office(cluster.id if cluster else b"")
+        model.catch_up()
+        return model
+
+    # -- commands -----------------------------------------------------------------------------------
+
+    def _draw_command(self) -> Any:
+        rng = self._rng
+        action, later = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()), k=2)
+        timer = later if rng.random() < _TIMER_RATE else None
+        return BoxOffice.serve(next(self._serial), rng.randrange(_SEATS), action, timer)
+
+    def _draw_sequence(self, most: int) -> list[Any]:
+        commands = [self._draw_command() for _ in range(self._rng.randint(1, most))]
+        self._sequences.append([each.request for each in commands])
+        return commands
+
+    async def _execute(self, handle: _Handle) -> None:
+        timeout = self._rng.choice(_TIMEOUTS)
+        for command in self._draw_sequence(3):
+            call = partial(handle.execute, command, timeout=timeout)
+            self._start("a handle", partial(self._expect, command, call))
+
+    async def _execute_many(self, handle: _Handle) -> None:
+        commands = self._draw_sequence(6)
+        try:
+            results = list((await handle.execute_many(commands)).results)
+        except BatchRejected as error:
+            results = error.results
+        except Offline:
+            self._promised.update({each.request: None for each in commands})
+            raise
+        for command, result in zip(commands, results, strict=True):
+            self._check_outcome(command, result)
+
+    async def _execute_with_key(self, handle: _Handle) -> None:
+        """Use a new key, repeat a recent command, or misuse its key for another one."""
+        roll, command = self._rng.random(), self._draw_command()
+        key = str(command.request)
+        if self._keyed and roll < 0.6:
+            key, earlier = self._rng.choice(self._keyed[-4:])
+            command = command if roll < 0.1 else earlier
+        self._keyed.append((key, command))
+        try:
+            applied = await handle.execute(command, idempotency_key=key)
+        except IdempotencyConflict:
+            others = [each for used, each in self._keyed if used == key and each != command]
+            is_taken = any(self._model.outcomes[each.request] for each in others)
+            self._world.require(is_taken, Property.COMMITTED_RUNS, f"the key {key} is not taken")
+        except Rejected as error:
+            self._check_outcome(command, error)
+        else:
+            self._check_outcome(command, applied.result, int(applied))
+
+    async def _feed(self, group: _Member) -> None:
+        async def feed(command: Any) -> None:
+            self._promised[command.request] = int(await group.feed(command))
+            self._world.ledger.counts["commands fed"] += 1
+
+        for command in self._draw_sequence(4):
+            self._start("a member", partial(feed, command))
+
+    async def _execute_as_caller(self, group: _Member) -> None:
+        """Do what a member does for a credential, sometimes right behind its revocation."""
+        requests, caller = group._requests, f"caller {self._caller_number}"
+        command = self._draw_command()
+
+        async def revoke() -> None:
+            group._require_writable()
+            await requests.change_access(Access(frozenset([caller])))
+
+        def execute() -> Awaitable[Applied[Any]]:
+            group._require_writable()
+            if self._rng.random() < 0.5:
+                return requests.execute_as(caller, command)
+            return requests.execute_in_session(command, None, None, caller)
+
+        if self._rng.random() < 0.15:
+            self._start("a member", partial(revoke))
+        if caller in self._model.revoked and self._rng.random() < 0.5:
+            self._caller_number += 1
+        self._start("a member", partial(self._expect, command, execute, caller))
+
+    async def _expect(
+        self, command: Any, call: Callable[[], Awaitable[Applied[Any]]], caller: str = ""
+    ) -> None:
+        try:
+            applied = await call()
+        except Offline:
+            self._promised[command.request] = None
+            raise
+        except PermissionDenied:
+            is_revoked = caller in self._model.revoked
+            self._world.require(is_revoked, Property.COMMITTED_RUNS, f"{caller!r} is not revoked")
+            self._promised[command.request] = None
+        except Rejected as error:
+            self._check_outcome(command, error)
+        else:
+            self._check_outcome(command, applied.result, int(applied))
+
+    def _check_outcome(self, command: Any, result: int | Rejected, index: int = 0) -> None:
+        """Require that the outcome is committed by now. Errors and batches name no index."""
+        counts, committed = self._world.ledger.counts, self._model.outcomes[command.request]
+        counts["acknowledged"] += 1
+        outcome: Outcome
+        if isinstance(result, Rejected):
+            counts[f"error: {type(result).__name__}"] += 1
+            outcome = type(result).__name__, int(str(result).partition("token ")[2] or 0)
+        else:
+            outcome = result
+        self._world.trace(f"request {command.request} -> {outcome}")
+        self._world.require(
+            committed.get(index) == outcome if index else outcome in committed.values(),
+            Property.COMMITTED_RUNS,
+            f"{command} got {outcome} at index {index or 'unknown'}; committed are {committed}",
+        )
+
+    # -- queries and watches ------------------------------------------------------------------------
+
+    async def _read(self, handle: _Handle) -> None:
+        """Query the whole state, and wait for the events that follow it."""
+        world, consistency = self._world, self._rng.choice((Consistency.STRONG, Consistency.WEAK))
+        committed = len(self._model.states) - 1
+        answer = await handle.query_at(BoxOffice.contents(), consistency)
+        contents, index = answer.result, int(answer.state_position)
+        world.ledger.counts["queries"] += 1
+        world.require(
+            consistency is Consistency.WEAK or index >= committed,
+            Property.READ_LINEARIZABLE,
+            f"a strong query ran at index {index}, although {committed} was committed before",
+        )
+        expected = self._model.states[index : index + 1]
+        world.require(
+            [contents] == expected,
+            Property.COMMITTED_RUNS,
+            f"a query at index {index} saw {contents}; expected {expected}",
+        )
+        page = await handle.read_events(EventRequest(since=contents.revision, wait=1.0))
+        for event in page.events:
+            world.ledger.counts["events watched"] += 1
+            token = self._model.events.get(event.revision)
+            is_committed = event.value == msgspec.msgpack.encode(token)
+            world.require(is_committed, Property.COMMITTED_RUNS, f"{event}; expected {token}")
+
+    # -- the end of a run ---------------------------------------------------------------------------
+
+    def drain(self) -> None:
+        """Run until every call is answered and every timer has fired. The group must have recovered."""
+        world = self._world
+        deadline = world.now + _FINISH_TIMEOUT
+        while (self._unanswered() or self._model.timers) and world.now < deadline:
+            world.run_for(_POLL_SECONDS)
+        calls, timers = self._unanswered(), self._model.timers
+        world.require(not calls, Property.ANSWERED, f"these calls never complete: {calls}")
+        world.require(not timers, Property.LIVENESS, f"these timers never fire: {timers}")
+
+    def _unanswered(self) -> list[str]:
+        return [name for task, name in self._calls.items() if not task.get_loop().is_closed()]
+
+    def check_log(self) -> None:
+        """Require that the final log has each request at most once, in order, and where it was promised."""
+        ledger, model = self._world.ledger, self._model
+        for request, promised in self._promised.items():
+            ledger.require(
+                model.outcomes[request].keys() <= {promised},
+                Property.ACKNOWLEDGED,
+                f"request {request} was promised index {promised}: {model.outcomes[request]}",
+            )
+        for requests in self._sequences:
+            found = [list(model.outcomes[each]) for each in requests]
+            indices = [index for each in found for index in each]
+            ledger.require(
+                indices == sorted(indices) and max(map(len, found)) <= 1,
+                Property.ACKNOWLEDGED,
+                f"the requests {requests} took effect at {found}",
+            )
+        committed = {entry.cursor for each in ledger.clusters.values() for entry in each.committed}
+        ledger.counts["uncommitted runs"] += len(model.runs.keys() - committed)

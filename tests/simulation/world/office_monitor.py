@@ -1,0 +1,143 @@
+"""Observe the leader's tip and every replica of a `Machine`, and scale its limits down to a small workload.
+
+The first state that is seen at a log position is recorded, and all later ones must equal it. That is the
+tip's at the end of each slice. The first node applies entries one by one, so it passes every such position.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from mosaik.consensus import Position
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord
+from mosaik.groups.runtime.machine.leader import evaluator, tip
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.machines.evaluation import parts
+from mosaik.machines.rows.store import Rows
+from tests.simulation.checks import MonitoredNode, Property
+from tests.simulation.world.box_office import BoxOffice
+from tests.simulation.world.context import RunContext
+from tests.simulation.world.loop import VirtualLoop
+
+__all__ = ["OfficeMonitor"]
+
+_State = dict[str, object]
+
+
+class OfficeMonitor:
+    """The states of a run's machines by cluster, term and index."""
+
+    def __init__(self, context: RunContext) -> None:
+        self._context: Final = context
+        self._tips: Final[dict[tuple[bytes, int, int], _State]] = {}
+        self._applied: Final[dict[tuple[bytes, int, int], _State]] = {}
+
+    def patches(self) -> list[tuple[Any, str, Any]]:
+        """Return the attributes to replace for the run."""
+        evaluate, apply_commands = tip.Tip.evaluate, Applier._apply_commands
+        on_applied, on_restored = MachineHost._on_applied, MachineHost.on_restored
+
+        def evaluate_and_record(
+            this: tip.Tip, payloads: list[bytes], position: Position, timeout: float
+        ) -> Sequence[bytes]:
+            entries = evaluate(this, payloads, position, timeout)
+            self._context.ledger.counts["slices cut short"] += len(entries) < len(payloads)
+            self._record_tip(this, position)
+            return entries
+
+        def check_and_apply(applier: Applier, commands: Commands, until: float) -> list[Any]:
+            with self._context.checking():
+                self._context.office(self._node.cluster_id).catch_up()
+            if self._node.name == "n1":
+                applier._chunk = 1
+            return apply_commands(applier, commands, until)
+
+        def check_applied(host: MachineHost, first: int, term: int, results: Sequence[Any]) -> None:
+            with self._context.checking():
+                self._check_replica(host)
+            on_applied(host, first, term, results)
+
+        def check_restored(host: MachineHost) -> None:
+            self._context.ledger.counts["restores"] += 1
+            with self._context.checking():
+                self._check_replica(host)
+            on_restored(host)
+
+        rng = self._context.rng
+        return [
+            (tip.Tip, "evaluate", evaluate_and_record),
+            (Applier, "_apply_commands", check_and_apply),
+            (MachineHost, "_on_applied", check_applied),
+            (MachineHost, "on_restored", check_restored),
+            # Each access to a row reads the simulated clock, and so takes far longer than a real one.
+            (tip, "SLICE", rng.choice((0.02, 0.05))),
+            (tip, "_COPIED_PER_TURN", 8),
+            (tip, "_REFORK_BYTES", 2000),
+            (evaluator, "MAX_UNAPPLIED_BYTES", rng.choice((300, 1000, 100_000))),
+            (parts, "_PART_BYTES", 50),
+        ]
+
+    @property
+    def _node(self) -> MonitoredNode:
+        loop = self._context.scheduler.current_loop
+        assert isinstance(loop, VirtualLoop)
+        node: MonitoredNode = loop.owner
+        return node
+
+    def _record_tip(self, this: tip.Tip, position: Position) -> None:
+        draft = this._draft
+        self._tips[self._node.cluster_id, position.term, this.index] = _state(
+            draft.rows, draft.event_revision, this._version, this._sessions, position.time_ms
+        )
+
+    def _check_replica(self, host: MachineHost) -> None:
+        applier, node, ledger = host.applier, self._node, self._context.ledger
+        runner, index = applier._runner, applier.applied
+        assert runner is not None
+        key = node.cluster_id, applier.last_id.term, index
+        revision = runner.history.revision
+        state = _state(runner.rows, revision, applier.version, applier.sessions, applier._time_ms)
+        if key in self._applied:
+            self._require_equal(Property.MACHINES_EQUAL, index, state, self._applied[key])
+            return
+        self._applied[key] = state
+        if key in self._tips:
+            ledger.counts["tips compared"] += 1
+            self._require_equal(Property.TIP, index, state, self._tips.pop(key))
+        model = self._context.office(node.cluster_id)
+        model.catch_up()
+        self._require_equal(
+            Property.COMMITTED_RUNS,
+            index,
+            host.machine.query(BoxOffice.contents())._asdict(),
+            model.states[index]._asdict(),
+        )
+
+    def _require_equal(self, which: Property, index: int, state: _State, expected: _State) -> None:
+        for name, value in state.items():
+            if value != expected[name]:
+                detail = f"{name} at index {index}: {value}; expected {expected[name]}"
+                self._context.ledger.fail(which, f"{self._node.name} has the {detail}")
+
+
+def _state(rows: Rows, revision: int, version: int, sessions: SessionTable, time_ms: int) -> _State:
+    """Copy a state. A fork would change which leaves are shared, and could hide a bug in that."""
+    return {
+        "heads": dict(rows.heads),
+        "rows": {
+            name: [row for columns in collection.scan() for row in zip(*columns, strict=True)]
+            for name, collection in rows.collections.items()
+        },
+        "revision": revision,
+        "version": version,
+        # Tables may differ in how many of the expired keys they still hold.
+        "sessions": [
+            row
+            for row in sessions.export()
+            if not isinstance(row, KeyRecord) or time_ms - row.time_ms <= SESSION_MS
+        ],
+    }
