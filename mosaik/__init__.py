@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from mosaik.machines import Machine, Table, command, query
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
-    from mosaik.primitives.encoding.records import Since
+    from mosaik.primitives.encoding.records import Retired, Since
     from mosaik.primitives.encryption import EncryptionKey
     from mosaik.primitives.ids import Digest, PeerId
     from mosaik.primitives.position import Applied, Cursor, Index, IndexRange, Term
@@ -80,6 +80,7 @@ __all__ = [
     "PermissionDenied",
     "Rejected",
     "IdempotencyConflict",
+    "Retired",
     "Since",
     "Table",
     "SnapshotPolicy",
@@ -115,6 +116,7 @@ _HOMES = {
     "Network": "mosaik.network",
     "Operator": "mosaik.client.operator",
     "PeerId": _DIGEST,
+    "Retired": "mosaik.primitives.encoding.records",
     "Since": "mosaik.primitives.encoding.records",
     "SnapshotPolicy": _GROUPS,
     "Term": _CURSOR,

@@ -417,7 +417,7 @@ class ApplyError(GroupError):
 SCHEMA_REMEDY = (
     "Undo the change. An addition needs a new machine version, such as version=2 on the class, and a "
     "mark with it: since= on a command, Since on an argument, a field or a Literal, and __since__ in "
-    "an enum"
+    "an enum. To remove a command of a Machine, mark it with retired= until that version is in force"
 )
 
 

@@ -104,7 +104,7 @@ class Internals(NamedTuple):
         schema: Describes the commands of one version, as the shape of each part by its path. Members
             compare it with each other and with the log. An empty mapping is not compared.
         result_type: Returns the declared type of the result of a command or query.
-        state_defaults: Returns a fingerprint of each part of the state after `reset`, by its name.
+        state_defaults: Returns a fingerprint of each part of a version's empty state, by its name.
             The log records them with each version. A node whose code gives a recorded name another
             fingerprint stops, because it would replay the log to another state.
         state_types: Returns the classes that each part of the state may hold, by its path, and the
@@ -127,7 +127,7 @@ class Internals(NamedTuple):
     required_version: Callable[[Any], int]
     schema: Callable[[int], Mapping[str, str]]
     result_type: Callable[[Any], Any] = lambda _: Any
-    state_defaults: Callable[[], Mapping[str, str]] = dict
+    state_defaults: Callable[[int], Mapping[str, str]] = lambda _: {}
     state_types: Callable[[], Mapping[str, str]] = dict
     event_history: EventHistory | None = None
     leader_timers: Timers | None = None

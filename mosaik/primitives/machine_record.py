@@ -10,6 +10,8 @@ from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 
 MAX_MACHINE_VERSION: Final = 1000
+#: Starts those paths of `MachineRecord.types` that describe the rows of a `Machine`.
+ROW_SCHEMA: Final = "#"
 _MAX_RECORD_BYTES: Final = 256 * 1024
 _MAX_LISTED: Final = 5
 
@@ -82,7 +84,7 @@ def describe_changed_type(
     """Describe a narrowed type in the state or a renumbered "@Enum.MEMBER", or return ""."""
     for path, before in recorded:
         old, new = set(before.split(" | ")), set(types.get(path, "Any").split(" | "))
-        if "Any" not in old | new and not old <= new:
+        if not path.startswith(ROW_SCHEMA) and "Any" not in old | new and not old <= new:
             if path.startswith("@"):
                 return (
                     f"the value of {path[1:]} was changed from {before} to {types[path]}, so stored "

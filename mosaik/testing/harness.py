@@ -4,7 +4,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
-from mosaik.errors import SCHEMA_REMEDY, ConfigError, Rejected, VersionNotInForce
+from mosaik.errors import ConfigError, GroupMismatch, Rejected, VersionNotInForce
+from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.calls import Returning, preview
 from mosaik.machines.declarations.schedule import FireTimer
@@ -12,7 +13,6 @@ from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.isolation import Isolation
 from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.machine_record import describe_changed_default, describe_changed_type
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
@@ -58,6 +58,7 @@ class MachineHarness(Generic[C, Q, R]):
         self.time_ms = _START_MS
         self._index = 0
         self._load(factory)
+        self._record = self._code.record(1)
         if self._runner is not None:
             self._runner.start_cluster(0)
         self.upgrade(version)
@@ -71,6 +72,7 @@ class MachineHarness(Generic[C, Q, R]):
         self._twin = factory()
         self.machine.reset()
         self._twin.reset()
+        self._code = MachineCode(self.machine)
         self._codec = CommandCodec(self.machine)
         self._decode = Codec[Any](self.machine.command_type).decode
         internals = internals_of(self.machine)
@@ -178,13 +180,15 @@ class MachineHarness(Generic[C, Q, R]):
         """Bring a version into force, by default the machine's newest, and run its migrations.
 
         Raises:
-            ConfigError: The version is older than the one in force, or newer than the machine.
+            ConfigError: The version is older than the one in force, or newer than the machine, or
+                retires the command of a timer.
         """
         target = self.machine.version if version is None else version
         if not self.version <= target <= self.machine.version:
             raise ConfigError(
                 f"version must be from {self.version} to {self.machine.version}, not {target}"
             )
+        record = self._code.record(target) if target > self.version else self._record
         if (runner := self._runner) is not None:
             draft = runner.fork()
             for part in self._isolated(runner.prepare, draft, self._context(), target, Budget()):
@@ -195,6 +199,8 @@ class MachineHarness(Generic[C, Q, R]):
             self.version += 1
             self.machine.migrate(self.version)
             self._twin.migrate(self.version)
+        self._record = record
+        self._code.enforce(record)
 
     def restart(self, factory: _Factory | None = None) -> None:
         """Replace the machine with a new one that is restored from its snapshot.
@@ -205,7 +211,8 @@ class MachineHarness(Generic[C, Q, R]):
 
         Raises:
             ConfigError: The code is another machine, is older than the version in force, or has
-                other commands in that version or other defaults or state types.
+                other commands in that version or other defaults or state types, or lacks one of its
+                attributes or fields. A node would stop with `GroupMismatch`.
         """
         factory = factory or self._factory
         old, new = self.machine, factory()
@@ -217,21 +224,20 @@ class MachineHarness(Generic[C, Q, R]):
                 f"{name} is older than version {self.version}, which is in force. A rollback works "
                 "only before upgrade(). To start at an earlier version, pass version= to the harness"
             )
-        before, after = internals_of(old), internals_of(new)
-        for version in range(1, min(old.version, new.version) + 1):
-            if differing := _differing(dict(before.schema(version)), dict(after.schema(version))):
-                raise ConfigError(
-                    f"{name} changes {differing} in version {version}. {SCHEMA_REMEDY}"
-                )
-        defaults = before.state_defaults().items()
-        if change := describe_changed_default(name, after.state_defaults(), defaults):
-            raise ConfigError(change)
-        types = before.state_types().items() if old.version <= new.version else ()
-        if change := describe_changed_type(name, after.state_types(), types):
-            raise ConfigError(change)
+        # A `StateMachine` also replays the records of the earlier versions.
+        replayed = range(1, self.version) if self._runner is None else ()
+        code = MachineCode(new)
+        for record in (*map(self._code.record, replayed), self._record):
+            try:
+                mismatch = code.require(record, "in the log")
+            except GroupMismatch as error:
+                mismatch = error
+            if mismatch is not None:
+                raise ConfigError(str(mismatch))
         chunks = list(old.snapshot())
         self._load(factory)
         self.machine.restore(iter(chunks))
+        self._code.enforce(self._record)
 
     def _require_in_force(self, request: Any) -> None:
         if (required := internals_of(self.machine).required_version(request)) > self.version:

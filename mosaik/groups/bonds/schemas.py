@@ -6,6 +6,10 @@ Two nodes with different commands in the same machine version would read the log
 must not bond. Each side sends a digest of its schema for every version that it implements. Versions
 below the one in force are not compared, because no new command uses them.
 
+The code of a `Machine` may have lost the commands of superseded versions, and after a restart neither peer
+may know yet which version is in force. So they compare only the newest version that both implement. Each
+compares the version in force with its log before it runs anything.
+
 On a difference, the acceptor adds its schema to its reply and closes the link. Only a peer that has
 proved the key and has the tickets gets that reply. The initiator can then name the command and the
 field. Both peers dial, so both get to name them.
@@ -52,7 +56,9 @@ class SchemaCheck:
         status: Callable[[], tuple[bytes, int]],
         *,
         auto_upgrade: bool,
+        newest_only: bool = False,
     ) -> None:
+        self._newest_only = newest_only
         self._schemas = schemas
         self._digests = tuple(
             Digest.hash(msgspec.msgpack.encode(schema))[:_DIGEST_SIZE] if schema else b""
@@ -70,10 +76,11 @@ class SchemaCheck:
 
     def first_difference(self, ours: MachineInfo, theirs: MachineInfo) -> int:
         """Return the lowest version in use whose schemas differ, or 0. Both ends get the same result."""
-        in_force = max(ours.in_force, theirs.in_force)
+        newest = min(ours.version, theirs.version) if self._newest_only else 1
+        lowest = max(ours.in_force, theirs.in_force, newest)
         pairs = enumerate(zip(ours.digests, theirs.digests, strict=False), 1)
         differing = (at for at, (own, other) in pairs if own and other and own != other)
-        return next((version for version in differing if version >= in_force), 0)
+        return next((version for version in differing if version >= lowest), 0)
 
     def schema(self, version: int) -> Schema:
         return self._schemas[version - 1]

@@ -31,10 +31,10 @@ from mosaik.machines.declarations.state import Attribute, DeclaredState, StateDe
 from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.table import Table
-from mosaik.primitives.encoding.annotations import class_in
+from mosaik.primitives.encoding.annotations import annotations_within, class_in
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
-from mosaik.primitives.encoding.records import is_record
+from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
@@ -134,6 +134,12 @@ class Definition:
                 f"declare the class with version={method.since}"
             )
         require_supported(method.call, where)
+        for path, part in annotations_within(method.call) if method.base is Command else ():
+            if retired_of(part) < method.retired:
+                raise ConfigError(
+                    f"{path} is retired, but the arguments of a command cannot shrink. Mark "
+                    f"{where} with retired={retired_of(part)}, and add a command that does not take it"
+                )
         return Handler(method, _runner(method), required_version_of(method.call))
 
     def required_version(self, request: object) -> int:
@@ -162,13 +168,18 @@ class Definition:
             if is_too_deep(codec.encode_checked(command)):
                 raise CodecError("it is nested too deeply")
             encoded = codec.encode_canonical(command, keep_unset=True)
-            required = self.required_version(self.command_codec.decode(encoded))
+            decoded = self.command_codec.decode(encoded)
         except CodecError as error:
             reason = describe_misuse(command, Command) or error.__cause__ or error
             raise CodecError(
                 f"{self._name} cannot schedule {preview(command)}: {reason}"
             ) from error
-        if required > version:
+        if (
+            type(decoded) in self.commands
+            and self.commands[type(decoded)].method.retired <= version
+        ):
+            raise ConfigError(f"{preview(command)} is retired, so it cannot be scheduled")
+        if (required := self.required_version(decoded)) > version:
             raise ConfigError(
                 f"{preview(command)} needs version {required}, but version {version} is in force; "
                 "check self.context.version before you schedule it"
@@ -180,23 +191,36 @@ class Definition:
         return {
             path: shape
             for each in self.commands.values()
-            if each.method.since <= version
+            if each.method.since <= version < each.method.retired
             for path, shape in describe_schema(each.method.call, version).items()
         }
 
     def describe_types(self) -> dict[str, str]:
-        """Return the kinds of values in each part of the state, and the numbers of all enum members."""
-        state = {name: each.of for name, each in self.state.attributes.items()}
+        """Return the kinds of values in the state, the numbers of enum members, and the `RowSchema`."""
+        schema = self.state.marked_schema(self._version, self._version)
+        state = {name: self.state.attributes[name].of for name in schema.attributes}
         handlers = (*self.commands.values(), *self.queries.values())
         types = (*state.values(), self.command_type, *(each.method.result for each in handlers))
         parts = [kinds_within(of, name, set()) for name, of in state.items()]
         kinds: dict[str, set[str]] = {}
         for path, kind in chain(*parts, *map(numbers_within, types)):
             kinds.setdefault(path, set()).add(kind)
-        return {path: " | ".join(sorted(each)) for path, each in sorted(kinds.items())}
+        described = {path: " | ".join(sorted(each)) for path, each in sorted(kinds.items())}
+        return schema.describe(self.state.classes) | described
 
     def require_no_later_fields(self) -> None:
-        """Raise `ConfigError` if an argument or a field within one is newer than the machine."""
+        """Raise `ConfigError` if an argument or a retirement is newer than the machine."""
+        retired = {each.method.name: each.method.retired for each in self.commands.values()}
+        for name, attribute in self.state.attributes.items():
+            retired[name] = max(
+                {retired_of(it) for _, it in annotations_within(attribute.of)} - {NEVER}, default=1
+            )
+        for name, version in retired.items():
+            if self._version < version < NEVER:
+                raise ConfigError(
+                    f"{self._name}.{name} retires something in version {version}, but the machine's "
+                    f"version is {self._version}; declare the class with version={version}"
+                )
         for each in (*self.commands.values(), *self.queries.values()):
             if each.arguments_version is None:
                 continue

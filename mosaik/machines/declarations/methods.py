@@ -27,7 +27,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.annotations import evaluate, require_supported
 from mosaik.machines.values.classes import require_storable
-from mosaik.primitives.encoding.records import since_of
+from mosaik.primitives.encoding.records import NEVER, since_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -39,11 +39,23 @@ NAME_FIELD: Final = "@"
 _EMPTY: Final = inspect.Parameter.empty
 
 
+class _Named(msgspec.Struct, gc=False):
+    name: str = msgspec.field(default="@other", name=NAME_FIELD)
+
+
+_decode_name: Final = msgspec.msgpack.Decoder(_Named).decode
+
+
+def name_in(call: bytes) -> str:
+    """Return the name of an encoded call, which this code need not declare."""
+    return _decode_name(call).name
+
+
 class Method:
     """A decorated method. `Machine` calls `declare` when the class is defined.
 
-    `name` identifies it in the log, and `since` is the machine version that introduced it. `call` is the
-    struct that holds the arguments of one call, derived from `base`: `Command` or `Query`.
+    `name` identifies it in the log, and it exists from the version `since` until before `retired`. `call` is
+    the struct that holds the arguments of one call, derived from `base`: `Command` or `Query`.
     """
 
     owner: type
@@ -53,7 +65,12 @@ class Method:
     _identity: object
 
     def __init__(
-        self, function: Callable[..., Any], base: type[Any], name: str | None, since: int
+        self,
+        function: Callable[..., Any],
+        base: type[Any],
+        name: str | None,
+        since: int,
+        retired: int | None = None,
     ) -> None:
         if not inspect.isfunction(function):
             raise ConfigError(
@@ -65,6 +82,7 @@ class Method:
         self.name: str = function.__name__ if name is None else name
         self.base = base
         self.since: int = since
+        self.retired: int = NEVER if retired is None else retired
         self.__doc__ = function.__doc__
 
     def declare(self, owner: type, attribute: str, overridden: Method | None) -> None:
@@ -104,6 +122,10 @@ class Method:
             raise ConfigError(f"{where}: name must be a non-empty string, not {self.name!r}")
         if type(self.since) is not int or self.since < 1:
             raise ConfigError(f"{where}: since must be an integer from 1, not {self.since!r}")
+        if type(self.retired) is not int or self.retired <= self.since:
+            raise ConfigError(
+                f"{where}: retired must be a version after {self.since}, not {self.retired!r}"
+            )
 
     def _argument_type(self, parameter: inspect.Parameter, method: str) -> Any:
         where = f"{method}, argument {parameter.name!r}"
@@ -192,8 +214,12 @@ def command(
     method: Callable[Concatenate[Any, P], R], /
 ) -> TypedMethod[Callable[P, Command[R]], Callable[P, R]]: ...
 @overload
-def command(*, name: str | None = None, since: int = 1) -> _CommandDecorator: ...
-def command(method: Any = None, /, *, name: str | None = None, since: int = 1) -> Any:
+def command(
+    *, name: str | None = None, since: int = 1, retired: int | None = None
+) -> _CommandDecorator: ...
+def command(
+    method: Any = None, /, *, name: str | None = None, since: int = 1, retired: int | None = None
+) -> Any:
     """Declare a method of a `Machine` as a command, which the leader runs. The log holds its effects.
 
     Its arguments and result must be annotated. It may run again after a change of leader, so it must
@@ -205,8 +231,10 @@ def command(method: Any = None, /, *, name: str | None = None, since: int = 1) -
         name: The command's name in the log. By default it is the method's name. Pass the old name
             when you rename the method.
         since: The machine version that introduced the command.
+        retired: The first version without the command. Once that is in force, a call raises `Rejected`,
+            and the method may be deleted. It cannot come into force while a timer has the command.
     """
-    decorate = partial(TypedMethod[Any, Any], base=Command, name=name, since=since)
+    decorate = partial(TypedMethod[Any, Any], base=Command, name=name, since=since, retired=retired)
     return decorate if method is None else decorate(method)
 
 

@@ -8,11 +8,14 @@ import hashlib
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping, Set
+from contextlib import suppress
 from dataclasses import Field
+from functools import partial
 from typing import Any, Final, get_args
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.values.classes import Classes
+from mosaik.machines.declarations.row_schema import RowSchema, marked_parts, recorded_schema
+from mosaik.machines.values.classes import ANY_VALUE, Classes
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.keys import has_places
 from mosaik.machines.values.sets import stable_set_type
@@ -20,6 +23,8 @@ from mosaik.machines.values.stream import Writer, pack
 from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import bare_type, class_in, union_members
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.records import fields_of, is_record, retired_of, since_of
+from mosaik.primitives.machine_record import MachineRecord
 
 _CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)
 #: The name under which an instance has its `Runner`.
@@ -91,24 +96,67 @@ class DeclaredState:
         defaults = {name: each.default for name, each in self.attributes.items()}
         dicts = [name for name, each in defaults.items() if isinstance(each, dict)]
         factories = {f".{it}": getattr(defaults[it], "default_factory", None) for it in dicts}
-        self.classes = Classes([each.of for each in attributes.values()], factories)
+        self._new_classes = partial(Classes, [each.of for each in attributes.values()], factories)
+        self.classes = self._new_classes()
         try:
-            self._fingerprints = {
-                name: self._fingerprint(each) for name, each in attributes.items()
-            }
+            self.default_fingerprints(1)
         except CodecError as error:
             raise ConfigError(f"the default of {error}") from error
 
-    def _fingerprint(self, attribute: Attribute) -> str:
-        digest = hashlib.sha256()
-        for tokens in Writer(self.classes).tokens(attribute.default, attribute.where):
-            # Without the headers, which change when a class is renamed.
-            digest.update(pack([it[:1] if isinstance(it, tuple) else it for it in tokens]))
-        return digest.hexdigest()[:16]
+    def default_fingerprints(self, version: int) -> dict[str, str]:
+        """Return a short hash of each default, without what a version has retired."""
+        classes = self.classes_for(None, drops=version)
+        kept = {name: it for name, it in self.attributes.items() if version < retired_of(it.of)}
+        return {name: _fingerprint(each, classes) for name, each in kept.items()}
 
-    def default_fingerprints(self) -> dict[str, str]:
-        """Return a short hash of each default, which is equal in every process."""
-        return dict(sorted(self._fingerprints.items()))
+    def classes_for(self, schema: RowSchema | None, drops: int) -> Classes:
+        """Return the classes that write rows of a schema, without the fields retired by `drops`."""
+        classes = self._new_classes()
+        for cls, field in schema.absent_fields() if schema else ():
+            with suppress(TypeError):  # Without a fixed default, no value can be left out.
+                classes.omitted.setdefault(cls, {})[field.name] = field.fixed_default()
+        for cls in filter(is_record, classes.declared):
+            for field in fields_of(cls):
+                if field.retired <= drops:
+                    classes.omitted.setdefault(cls, {})[field.name] = ANY_VALUE
+        return classes
+
+    def marked_schema(self, added_by: int, retired_by: int) -> RowSchema:
+        """Return what one version has added according to this code, without what another has retired."""
+        names = frozenset(
+            name
+            for name, each in self.attributes.items()
+            if since_of(each.of) <= added_by and retired_by < retired_of(each.of)
+        )
+        parts = {cls: marked_parts(cls, added_by, retired_by) for cls in self.classes.declared}
+        return RowSchema(added_by, names, parts)
+
+    def schema_of(self, record: MachineRecord) -> RowSchema:
+        """Return the schema that holds while a record is in force."""
+        recorded = recorded_schema(self.classes, record.version, dict(record.types))
+        return recorded or self.marked_schema(record.version, record.version)
+
+    def describe_undeclared(self, machine: str, record: MachineRecord) -> str:
+        """Describe an attribute or field that a record has and this code lacks, or return ""."""
+        schema = self.schema_of(record)
+        attributes = (
+            f"{machine}.{it}" for it in sorted(schema.attributes - self.attributes.keys())
+        )
+        for name in (*attributes, *schema.undeclared_fields()):
+            return (
+                f"{name} was removed or renamed, but version {record.version} is in force and has it. "
+                f"Declare it as Annotated[TYPE, Retired({record.version + 1})], and remove it once "
+                f"version {record.version + 1} is in force"
+            )
+        return ""
+
+
+def _fingerprint(attribute: Attribute, classes: Classes) -> str:
+    digest = hashlib.sha256()
+    for tokens in Writer(classes).tokens(attribute.default, attribute.where):
+        # Without the headers, which change when a class is renamed.
+        digest.update(pack([it[:1] if isinstance(it, tuple) else it for it in tokens]))
+    return digest.hexdigest()[:16]
 
 
 def _mismatch(of: Any, default: Any) -> str:

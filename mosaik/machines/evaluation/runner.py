@@ -47,6 +47,7 @@ from mosaik.machines.declarations.schedule import (
 from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.evaluation.effects import Effects, Status, decode_effects, encode_effects
 from mosaik.machines.evaluation.parts import split_effects
+from mosaik.machines.evaluation.retirement import remove_retired, require_no_retired_timer
 from mosaik.machines.evaluation.transaction import Transaction, Workspace
 from mosaik.machines.events import EventHistory
 from mosaik.machines.rows.store import DEFINE, DROP, VALUE, Change, Rows
@@ -54,6 +55,7 @@ from mosaik.machines.values.cells import HEADERS, is_own_cell
 from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.machines.views.access import Access
+from mosaik.primitives.machine_record import MachineRecord
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
 SNAPSHOT_MARK: Final = b"\0rows1"
@@ -99,6 +101,8 @@ class Runner:
         self._machine: Final = machine
         self.definition: Final = definition
         self._workspace: Final = Workspace(definition.state)
+        #: The workspace of commands, which has the schema of the version in force.
+        self._in_force = self._workspace
         self.rows = Rows()
         self.history: Final = EventHistory()
         self.current: Final = _Current()
@@ -119,6 +123,11 @@ class Runner:
         """From now on, only effects change the state. The arguments are called for queries."""
         self.query_context, self._query_budget = context, budget
         self._plain.clear()
+
+    def enforce(self, record: MachineRecord) -> None:
+        """Let commands write only what the version of a record has."""
+        state = self.definition.state
+        self._in_force = Workspace(state, state.schema_of(record))
 
     # -- attributes ---------------------------------------------------------------------------------
 
@@ -169,8 +178,11 @@ class Runner:
     def _open(self, rows: Rows, check: Callable[[], None], *, is_query: bool) -> Transaction:
         return Transaction(self._workspace, Access(rows, self._workspace.codec, check, is_query))
 
-    def _begin(self, draft: Draft, context: ApplyContext, budget: Budget) -> Transaction:
-        transaction = self._open(draft.rows, budget.check, is_query=False)
+    def _begin(
+        self, draft: Draft, context: ApplyContext, budget: Budget, workspace: Workspace
+    ) -> Transaction:
+        access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
+        transaction = Transaction(workspace, access)
         transaction.context = context
         transaction.revision = draft.event_revision
         self.current.transaction = transaction
@@ -194,9 +206,9 @@ class Runner:
             removal = TimerChanges(draft.rows)
             removal.stage(timer.key, None)
             draft.rows.apply(fired := removal.changes())
-        transaction = self._begin(draft, context, budget)
+        transaction = self._begin(draft, context, budget, self._in_force)
         try:
-            effects = self._evaluate(transaction, command, timer)
+            effects = self._evaluate(transaction, command, timer, context.version)
             changes = effects.changes
             effects.changes = fired + changes
             if len(encoded := encode_effects(effects)) > room:
@@ -214,7 +226,9 @@ class Runner:
         draft.event_revision += len(effects.events)
         return Evaluated(effects, encoded, None)
 
-    def _evaluate(self, transaction: Transaction, command: Any, timer: Timer | None) -> Effects:
+    def _evaluate(
+        self, transaction: Transaction, command: Any, timer: Timer | None, version: int
+    ) -> Effects:
         check = transaction.access.check
         check()
         if timer is not None:
@@ -223,6 +237,10 @@ class Runner:
             raise CodecError(
                 f"{preview(command)} is not a command of {type(self._machine).__name__}"
             )
+        if handler.method.retired <= version:
+            text = f"{handler.method.name} was retired in version {handler.method.retired}"
+            refusal = Rejected(f"the command {text}; update the caller")
+            return Effects(Status.REJECTED, self._encode_result(refusal))
         try:
             result = handler.run(self._machine, command)
         except Rejected as rejection:
@@ -319,8 +337,10 @@ class Runner:
         """
         effects = Effects(Status.SUCCEEDED, None)
 
-        def run(hook: Callable[[], None], in_force: int, record: Change) -> None:
-            transaction = self._begin(draft, context._replace(version=in_force), budget)
+        def run(
+            hook: Callable[[], None], in_force: int, record: Change, workspace: Workspace
+        ) -> None:
+            transaction = self._begin(draft, context._replace(version=in_force), budget, workspace)
             try:
                 budget.check()
                 hook()
@@ -335,12 +355,25 @@ class Runner:
             effects.changes += changes
             effects.events += transaction.events
 
-        reached = draft.rows.value(MIGRATED, 1)
+        state, reached = self.definition.state, draft.rows.value(MIGRATED, 1)
         if (origin := draft.rows.value(ORIGIN)) is not None:
-            start = context._replace(version=reached)
-            run(partial(self._machine.on_new_cluster, start, origin), reached, (DROP, ORIGIN))
+            start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
+            workspace = self._in_force
+            if reached < version:
+                workspace = Workspace(state, state.marked_schema(version, reached))
+            run(start, reached, (DROP, ORIGIN), workspace)
         for each in range(reached + 1, version + 1):
-            run(partial(self._machine.migrate, each), each, (DEFINE, MIGRATED, VALUE, each))
+            workspace = Workspace(state, state.marked_schema(version, each - 1), drops=each)
+            run(
+                partial(self._machine.migrate, each),
+                each,
+                (DEFINE, MIGRATED, VALUE, each),
+                workspace,
+            )
+            removals = remove_retired(workspace, draft.rows, each, budget.check)
+            draft.rows.apply(removals)
+            effects.changes += removals
+        require_no_retired_timer(self.definition, draft.rows, version)
         return split_effects(effects, budget)
 
     def stage(self, part: bytes) -> None:

@@ -18,9 +18,12 @@ the type of a key to one that needs the other form.
 
 import logging
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable
 from typing import Any, Final
 
+from mosaik.errors import CodecError
 from mosaik.machines.context import ApplyContext
+from mosaik.machines.declarations.row_schema import RowSchema
 from mosaik.machines.declarations.schedule import TimerChanges
 from mosaik.machines.declarations.state import Attribute, DeclaredState
 from mosaik.machines.rows.collection import Cell, Collection
@@ -35,7 +38,7 @@ from mosaik.machines.rows.store import (
     Change,
     Rows,
 )
-from mosaik.machines.values.cells import CellCodec, intern_headers, is_same_cell
+from mosaik.machines.values.cells import CellCodec, header_id, intern_headers, is_same_cell
 from mosaik.machines.values.classes import remember
 from mosaik.machines.values.sets import StableSet
 from mosaik.machines.values.stream import pack
@@ -69,11 +72,21 @@ log = logging.getLogger("mosaik.groups")
 
 
 class Workspace:
-    """What the transactions of one machine share."""
+    """What the transactions of one machine share.
 
-    def __init__(self, state: DeclaredState) -> None:
+    They may write only what `schema` has, and leave out the fields that the version `drops` has retired.
+    """
+
+    def __init__(
+        self, state: DeclaredState, schema: RowSchema | None = None, drops: int = 1
+    ) -> None:
         self.attributes: Final = state.attributes
-        self.codec: Final = CellCodec(state.classes)
+        self.classes: Final = state.classes_for(schema, drops)
+        self.codec: Final = CellCodec(self.classes)
+        self._schema: Final = schema
+        self._absent_names: Final = self.attributes.keys() - (schema or self).attributes
+        #: `RowSchema.find_absent` by header.
+        self._absent: Final[dict[bytes, str]] = {}
         #: The empty container for the cell of each head.
         self.empties: Final[dict[Cell, Any]] = {}
         self.default_cells: Final = {
@@ -81,6 +94,22 @@ class Workspace:
             for name, each in state.attributes.items()
         }
         self._reported: Final[set[str]] = set()
+
+    def require_in_schema(self, changes: list[Change], headers: Iterable[bytes]) -> None:
+        """Raise `CodecError` if changes, whose cells have some of these headers, exceed the schema."""
+        if (schema := self._schema) is None:
+            return
+        for change in changes if self._absent_names else ():
+            for name in change[1] if change[0] == MOVE else (change[1],):
+                if name in self._absent_names and change[0] != DROP:
+                    raise _not_in_force(self.attributes[name].where, schema.version)
+        for header in headers:
+            if (absent := self._absent.get(header)) is None:
+                absent = remember(self._absent, header, schema.find_absent(self.classes, header))
+            # The header may be that of a default, which is not written.
+            for change in changes if absent else ():
+                if any(type(cell) is bytes and header_id(header) in cell for cell in change):
+                    raise _not_in_force(absent, schema.version)
 
     def report_large_rows(self, rows: Rows, changes: list[Change]) -> None:
         """Warn, once per attribute, if one of these changes will replace a large row with another."""
@@ -201,6 +230,7 @@ class Transaction:
         self._workspace.report_large_rows(access.rows, changes)
         if moves:
             changes.insert(0, (MOVE, moves))
+        self._workspace.require_in_schema(changes, access.headers)
         if changes and access.headers:
             changes += intern_headers(access.rows, access.headers)
         if self.timers is not None:
@@ -242,6 +272,14 @@ class Transaction:
         self.access.close()
         for elements in self._opened:
             elements.close()
+
+
+def _not_in_force(what: str, version: int) -> CodecError:
+    return CodecError(
+        f"{what} cannot be stored, because version {version} is in force and lacks it. If it is new, "
+        f"give the machine a version above {version}, and check self.context.version before you "
+        "store it. If it is retired, leave it at its default"
+    )
 
 
 def _emptied(container: Any) -> Any:

@@ -111,7 +111,8 @@ class CellCodec:
         if ATOMS.issuperset(map(type, tokens[1:])):
             (header,) = writer.headers
             tokens.append(tokens.pop(0)[1])
-            if (shape := flat_shape(value.__class__)) is not None:
+            shape = flat_shape(value.__class__)
+            if shape is not None and shape.cls not in self._classes.omitted:
                 names = self._classes.layout(header).names
                 self._flat[shape.cls] = shape, names, header, header_id(header)
         else:

@@ -39,15 +39,19 @@ from mosaik.primitives.encoding.annotations import (
     union_members,
 )
 from mosaik.primitives.encoding.records import (
+    NEVER,
     RecordField,
     fields_of,
     is_model,
     is_record,
+    retired_of,
 )
 from mosaik.primitives.encoding.wire_type import validated_class
 
 _STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
 _CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset)
+#: In `Classes.omitted`, drops a field whatever its value is.
+ANY_VALUE: Final = object()
 #: The most layouts that one `Classes` remembers. Each takes about as many bytes as its names.
 _MAX_LAYOUTS: Final = 1024
 
@@ -107,6 +111,13 @@ def require_storable(of: Any) -> None:
 def require_storable_state(of: Any) -> None:
     """Do `require_storable`, and refuse the caches by which reading a value would change it."""
     require_storable(of)
+    for path, part in annotations_within(of):
+        inner = () if is_record(get_origin(part) or part) else parts_of(part, path)
+        if any(retired_of(each) < NEVER for _, each in inner):
+            raise CodecError(
+                f"Retired has no effect inside {path or part}; put it around the whole type, as in "
+                "Annotated[str | None, Retired(2)]"
+            )
     for _, _, cls in _classes_within(of):
         shape = shape_of(cls) if is_record(cls) else None
         if shape is None or not (cached := cached_properties(cls)):
@@ -122,10 +133,10 @@ def _unstorable(part: Any, cls: Any) -> str:
     if is_record(cls):
         try:
             for field in fields_of(cls):
-                if field.since > 1:
+                if field.since > 1 or field.retired < NEVER:
                     field.fixed_default()
         except TypeError as error:
-            return f"Since in {cls.__name__}: {error}"
+            return f"Retired or Since in {cls.__name__}: {error}"
         except NameError as error:
             return f"{error}; define the names that {cls.__name__} uses at module level"
     is_keyed = issubclass(cls, abc.Mapping | abc.Set)
@@ -240,6 +251,8 @@ class Classes:
     `factories` are the functions that may be the factory of a `defaultdict`, by a lasting name. With
     `drop_factories`, any other such function is saved as None instead of being refused. With
     `across_versions`, a class is found only by its name, and an undeclared one is read as `Unknown`.
+
+    `omitted` has, by class and field, the default at which a writer leaves the field out, or `ANY_VALUE`.
     """
 
     def __init__(
@@ -251,8 +264,9 @@ class Classes:
         across_versions: bool = False,
     ) -> None:
         self.across_versions: Final = across_versions
+        self.omitted: Final[dict[Any, dict[str, Any]]] = {}
         self._drop_factories = drop_factories
-        self._declared: dict[Any, None] = {}
+        self.declared: dict[Any, None] = {}
         self._factories: dict[str, Any] = {
             **{cls.__name__: cls for cls in ATOMS},
             "None": None,
@@ -270,8 +284,8 @@ class Classes:
             if hasattr(cls, "__pydantic_validator__"):  # Parsed times have this kind of zone.
                 found += [sys.modules["pydantic_core"].TzInfo]
             for each in found:
-                if each not in self._declared and each not in _STANDARD_NAMES and shape_of(each):
-                    self._declared[each] = None
+                if each not in self.declared and each not in _STANDARD_NAMES and shape_of(each):
+                    self.declared[each] = None
                     self._headers, self._layouts = {}, {}
 
     def is_current(self, encoded: bytes) -> bool:
@@ -290,7 +304,7 @@ class Classes:
         """Return the encoded header of values with these parts. `omitted` fields are not mentioned."""
         key = (cls, names, omitted)
         if (encoded := self._headers.get(key)) is None:
-            name, module = self._name(cls)
+            name, module = self.name(cls)
             fields = names if issubclass(cls, Enum) else _field_names(cls)
             fields = tuple(each for each in fields if each not in omitted)
             encoded = _encode_header(Header(name, module, fields, names, has_identity(cls)))
@@ -302,7 +316,7 @@ class Classes:
     def factory_header(self, factory: Any) -> bytes:
         """Return the encoded header of the factory of a `defaultdict`. It raises as `header` does."""
         if isinstance(factory, type) and factory not in ATOMS:
-            return _encode_header(Header(*self._name(factory), is_factory=True))
+            return _encode_header(Header(*self.name(factory), is_factory=True))
         for name, each in self._factories.items():
             if each is factory:
                 return _encode_header(Header(name, is_factory=True))
@@ -313,15 +327,16 @@ class Classes:
             "factory of an attribute's default"
         )
 
-    def _name(self, cls: Any) -> tuple[str, str]:
+    def name(self, cls: Any) -> tuple[str, str]:
+        """Return the `name` and the `module` of a class's headers."""
         if cls in _STANDARD_NAMES:
             return _STANDARD_NAMES[cls], "."
-        if cls not in self._declared:
+        if cls not in self.declared:
             raise UnsupportedValue(
                 f"the class {cls.__qualname__} is not declared; name it in the annotation, in a "
                 "union if there are several"
             )
-        is_unique = sum(_name_of(each) == _name_of(cls) for each in self._declared) == 1
+        is_unique = sum(_name_of(each) == _name_of(cls) for each in self.declared) == 1
         return _name_of(cls), "" if is_unique else _module_of(cls)
 
     def layout(self, encoded: bytes) -> Layout:
@@ -334,11 +349,11 @@ class Classes:
         if header.is_factory and not header.module and header.name in self._factories:
             return Layout(_Factory(self._factories[header.name]), ())
         # A new class may have the fields of an old one, as `Cancelled(job)` has those of `Done(job)`.
-        is_known = header.module == "." or header.name in map(_name_of, self._declared)
+        is_known = header.module == "." or header.name in map(_name_of, self.declared)
         if self.across_versions and not is_known:
             unknown = _Factory(None) if header.is_factory else _Undeclared(header.name)
             return Layout(unknown, header.names, header.has_identity)
-        shape = STANDARD[header.name] if header.module == "." else shape_of(self._find(header))
+        shape = STANDARD[header.name] if header.module == "." else shape_of(self.find(header))
         assert shape is not None
         if header.is_factory:
             return Layout(_Factory(shape.cls), ())
@@ -349,12 +364,11 @@ class Classes:
         removed = tuple(name for name in header.fields if name not in _field_names(shape.cls))
         return Layout(shape, names, header.has_identity, added, removed)
 
-    def _find(self, header: Header) -> Any:
+    def find(self, header: Header) -> Any:
+        """Return the declared class that a header stands for. It raises as `layout` does."""
         wanted = set(header.fields)
-        named = [cls for cls in self._declared if _name_of(cls) == header.name]
-        found = named or [
-            cls for cls in self._declared if wanted and wanted <= {*_field_names(cls)}
-        ]
+        named = [cls for cls in self.declared if _name_of(cls) == header.name]
+        found = named or [cls for cls in self.declared if wanted and wanted <= {*_field_names(cls)}]
         if len(found) > 1:
             found = [cls for cls in found if _module_of(cls) == header.module] or found
         if len(found) > 1:

@@ -34,7 +34,7 @@ import msgspec
 from msgspec.msgpack import Ext
 
 from mosaik.errors import CodecError
-from mosaik.machines.values.classes import Classes, Layout, has_identity
+from mosaik.machines.values.classes import ANY_VALUE, Classes, Layout, has_identity
 from mosaik.machines.values.shapes import (
     ATOMS,
     FIELDS_SET,
@@ -213,9 +213,14 @@ class Writer:
             self._count += 1
         names, parts = shape.split(value)
         omitted: Names = ()
+        if shape.cls in self._classes.omitted:
+            later = later | self._classes.omitted[shape.cls]
         if later and self._omits:
             given = dict(zip(names, parts, strict=True))
-            omitted = tuple(it for it in later if it in given and self._omit(given[it], later[it]))
+            # msgspec leaves a default that it did not decode to the attribute of the class.
+            omitted = tuple(
+                it for it in later if it not in given or self._omit(given[it], later[it])
+            )
             if FIELDS_SET in given:  # As in a command, and as older code would have it.
                 given[FIELDS_SET] = tuple(it for it in given[FIELDS_SET] if it not in omitted)
             names = tuple(name for name in names if name not in omitted)
@@ -263,6 +268,8 @@ class Writer:
         return set(writer.numbers)
 
     def _omit(self, value: Any, default: Any) -> bool:
+        if default is ANY_VALUE:
+            return True
         if type(value) in ATOMS:
             return value is default or (value == default and repr(value) == repr(default))
         objects = self._objects_if_equal(value, default)

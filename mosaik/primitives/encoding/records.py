@@ -1,5 +1,6 @@
 """One view of the classes that have fields: structs, dataclasses, attrs classes, Pydantic models,
-named tuples and typed dicts. `Since` marks a field that a later machine version added.
+named tuples and typed dicts. `Since` marks a field that a later machine version added, and `Retired`
+one that it dropped.
 
 Pydantic and attrs are optional. Their classes are recognized by their attributes, without an import.
 """
@@ -21,6 +22,8 @@ from mosaik.errors import ConfigError
 
 _OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
+#: The version that retires whatever has no such mark.
+NEVER: Final = sys.maxsize
 #: The attribute in which attrs caches a hash. The hash is valid in one process only.
 CACHED_HASH: Final = "_attrs_cached_hash"
 
@@ -49,6 +52,30 @@ class Since:
             raise ConfigError(f"Since takes a machine version of at least 1, not {self.version!r}")
 
 
+@dataclass(frozen=True, slots=True)
+class Retired:
+    """Marks an attribute of a `Machine`, or a field within one, with the version that drops it.
+
+    It is written as `fax: Annotated[str, Retired(2)] = ""` and must have a default. `migrate(2)` is the
+    last code that sees the stored values, which are then deleted. From then on it has its default, a
+    command that stores another value fails, and the declaration may be removed.
+
+    Args:
+        version: The first version of the machine that lacks the attribute or field, at least 2.
+
+    Raises:
+        ConfigError: `version` is not an integer from 2.
+    """
+
+    version: int
+
+    def __post_init__(self) -> None:
+        if type(self.version) is not int or self.version < 2:
+            raise ConfigError(
+                f"Retired takes a machine version of at least 2, not {self.version!r}"
+            )
+
+
 class RecordField(NamedTuple):
     """A field of a record class."""
 
@@ -60,6 +87,10 @@ class RecordField(NamedTuple):
     @property
     def since(self) -> int:
         return since_of(self.annotation)
+
+    @property
+    def retired(self) -> int:
+        return retired_of(self.annotation)
 
     @property
     def has_default(self) -> bool:
@@ -94,6 +125,12 @@ def since_of(annotation: Any) -> int:
     """Return the version in the outermost `Annotated` of an annotation, or 1 if there is none."""
     marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
     return max((mark.version for mark in marks if isinstance(mark, Since)), default=1)
+
+
+def retired_of(annotation: Any) -> int:
+    """Return the version of the `Retired` in the outermost `Annotated` of an annotation, or `NEVER`."""
+    marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
+    return min((mark.version for mark in marks if isinstance(mark, Retired)), default=NEVER)
 
 
 def is_model(cls: Any) -> bool:
@@ -200,7 +237,7 @@ def _attrs_field(attribute: Any, annotation: Any) -> RecordField:
 def _model_fields(cls: Any) -> Iterator[RecordField]:
     cls.model_rebuild()  # resolves forward references; its error is a NameError
     for name, info in cls.model_fields.items():
-        marks = [mark for mark in info.metadata if isinstance(mark, Since)]
+        marks = [mark for mark in info.metadata if isinstance(mark, Since | Retired)]
         annotation = Annotated[info.annotation, *marks] if marks else info.annotation
         if info.is_required() or getattr(info, "default_factory_takes_validated_data", False):
             yield RecordField(name, annotation)

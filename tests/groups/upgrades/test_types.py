@@ -255,9 +255,12 @@ def test_renumbered_member_of_an_enum_is_refused(where: str) -> None:
 def test_snapshot_is_not_restored_as_another_member_of_an_enum() -> None:
     old = numbering("NEW DONE", "state")()
     old.finish()
-    numbering("NEW DONE FAILED", "state")().restore(old.snapshot())
+    longer, shifted = (numbering(it, "state")() for it in ("NEW DONE FAILED", "NEW RUNNING DONE"))
+    longer.restore(old.snapshot())
+    shifted.restore(old.snapshot())
+    assert longer.jobs[0].name == "DONE"
     with pytest.raises(CodecError, match=r"Status\.DONE was saved as 2, but is 3"):
-        numbering("NEW RUNNING DONE", "state")().restore(old.snapshot())
+        shifted.finish()
 
 
 def test_harness_refuses_a_new_member_that_is_passed_as_its_value() -> None:

@@ -338,9 +338,9 @@ def test_renamed_classes_with_a_new_field_restore_in_both_directions() -> None:
 
 
 def test_default_keeps_its_fingerprint_when_its_class_is_renamed_or_extended() -> None:
-    old = internals_of(machine_with(OLD, OLD(1, Color.RED))()).state_defaults()
-    assert old == internals_of(machine_with(NEW, NEW(1, Colour.RED))()).state_defaults()
-    assert old != internals_of(machine_with(NEW, NEW(1, Colour.BLUE))()).state_defaults()
+    old = internals_of(machine_with(OLD, OLD(1, Color.RED))()).state_defaults(1)
+    assert old == internals_of(machine_with(NEW, NEW(1, Colour.RED))()).state_defaults(1)
+    assert old != internals_of(machine_with(NEW, NEW(1, Colour.BLUE))()).state_defaults(1)
 
 
 def test_restore_refuses_a_field_that_the_class_has_lost() -> None:

@@ -35,7 +35,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.errors import ApplyError
+from mosaik.errors import ApplyError, GroupMismatch
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.executors.base import Executor
 from mosaik.groups.runtime.machine.executors.columns import Commands, to_columns
@@ -136,7 +136,10 @@ class Applier:
         self.is_suspended = False
         """True while the machine's state is incomplete, so that it must not be used."""
         self.is_prepared = True
-        """False from the start of a cluster until its leader has run the hooks of a `Machine`."""
+        """False from the start of a cluster until its leader has run the hooks of a `Machine`, and
+        during a `mismatch`."""
+        self.mismatch: GroupMismatch | None = None
+        """How this code differs from the applied record, which a later one may supersede."""
 
     @property
     def is_readable(self) -> bool:
@@ -149,7 +152,12 @@ class Applier:
             await self._parts.is_empty.wait()
 
     def _update_prepared(self) -> None:
-        self.is_prepared = self._runner is None or self._runner.is_prepared(self.version)
+        has_run = self._runner is None or self._runner.is_prepared(self.version)
+        self.is_prepared = has_run and self.mismatch is None
+
+    def _adopt(self, record: MachineRecord, index: int) -> None:
+        self.mismatch = self.code.require(record, f"in the log at index {index}")
+        self.code.enforce(record)
 
     @property
     def last_id(self) -> LogId:
@@ -207,6 +215,7 @@ class Applier:
         self._term, self.applied, self.checksum = last
         self._metadata, self._time_ms = metadata, metadata.time_ms
         self.version = metadata.machine.version
+        self._adopt(metadata.machine, last.index)
         self.sessions.load(sessions, limits_after(metadata))
 
     def rewind(self) -> None:
@@ -367,7 +376,7 @@ class Applier:
             self.isolation.run(self._machine.on_new_cluster, ApplyContext(*fields), origin)
 
     def _activate(self, record: MachineRecord, index: int) -> None:
-        self.code.require(record, f"in the log at index {index}")
+        self._adopt(record, index)
         if self._runner is None:
             self.isolation.run(self.code.migrate, self.version, record.version, index)
         if record.version > self.version:

@@ -7,6 +7,7 @@ from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge
 from mosaik.machines.calls import Command, describe_misuse, preview
+from mosaik.machines.declarations.methods import NAME_FIELD
 from mosaik.machines.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine import Machine
 from mosaik.machines.state_machine import StateMachine
@@ -139,7 +140,10 @@ class CommandCodec:
         try:
             decoded = self._codec.decode(command)
         except CodecError as error:
-            raise CodecError(f"not a command of {self._machine}: {error}") from error
+            reason = str(error)
+            if self._has_methods and reason.endswith(f"`$.{NAME_FIELD}`"):
+                reason = f"{error.__cause__}. If that command was retired, update the caller"
+            raise CodecError(f"not a command of {self._machine}: {reason}") from error
         if not self._is_bounded and is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")
         return decoded

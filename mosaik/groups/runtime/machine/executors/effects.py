@@ -2,7 +2,6 @@
 
 from typing import Any, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from mosaik.errors import ApplyError, InternalError, VersionNotInForce
@@ -11,7 +10,7 @@ from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.executors.base import Executor
 from mosaik.groups.runtime.machine.executors.columns import Commands
 from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.machines.declarations.methods import NAME_FIELD
+from mosaik.machines.declarations.methods import name_in
 from mosaik.machines.evaluation.effects import Status, decode_effects
 from mosaik.machines.evaluation.runner import Runner
 from mosaik.machines.state_machine import StateMachine
@@ -20,13 +19,6 @@ from mosaik.primitives.session_header import split_effects
 
 #: How the metrics name each `Status`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected")
-
-
-class _Named(msgspec.Struct, gc=False):
-    name: str = msgspec.field(default="@other", name=NAME_FIELD)
-
-
-_decode_name: Final = msgspec.msgpack.Decoder(_Named).decode
 
 
 class EffectsExecutor(Executor):
@@ -74,7 +66,7 @@ class EffectsExecutor(Executor):
             at = index - self._first
             effects = decode_effects(self._effects[at] or self._refuse_missing(index))
             result: Any = effects.result
-            self._outcomes[at] = _decode_name(command).name, _OUTCOMES[effects.status]
+            self._outcomes[at] = name_in(command), _OUTCOMES[effects.status]
             if effects.status is Status.TOO_NEW:
                 return results or [VersionNotInForce(result.decode())]
             self._runner.apply(effects)

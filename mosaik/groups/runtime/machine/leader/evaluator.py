@@ -196,7 +196,7 @@ class Evaluator:
 
     def _must_wait(self, position: Position) -> bool:
         applier = self._applier
-        if applier.is_suspended:
+        if applier.is_suspended or applier.mismatch is not None:
             return True
         if self._tip is not None and not _is_next(self._tip.index, position):
             self._tip = None

@@ -106,7 +106,12 @@ class Activation:
         self._bonds = port.bonds
         auto_upgrade = port.config.consensus.auto_upgrade
         self._own = MachineInfo(self._code.version, auto_upgrade=auto_upgrade)
-        self.schemas = SchemaCheck(self._code.schemas, self._status, auto_upgrade=auto_upgrade)
+        self.schemas = SchemaCheck(
+            self._code.schemas,
+            self._status,
+            auto_upgrade=auto_upgrade,
+            newest_only=evaluator is not None,
+        )
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
         self._was_refused = False
@@ -125,12 +130,14 @@ class Activation:
     def _status(self) -> tuple[bytes, int]:
         """Return the cluster id, if its log confirms this node's schema, and the version in force."""
         view, applier = self._port.view, self._applier
-        if view is None or not applier.code.describes(applier.machine_record):
+        if view is None or applier.mismatch or not applier.code.describes(applier.machine_record):
             return b"", applier.version
         return view.cluster_id, applier.version
 
     def require_compatible(self, view: View) -> None:
-        """Raise `GroupMismatch` if a peer has shown that this code does not fit."""
+        """Raise `GroupMismatch` if the log or a peer has shown that this code does not fit."""
+        if self._applier.mismatch and 0 < view.catch_up_index <= self._applier.applied:
+            raise self._applier.mismatch
         if view.cluster_id:
             self.schemas.require_agreement(view.cluster_id)
             return

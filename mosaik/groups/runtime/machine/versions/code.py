@@ -33,7 +33,7 @@ class MachineCode:
         self._name = type(machine).__name__
         self._signature = bytes(machine.signature())
         self._internals = internals_of(machine)
-        self._defaults = dict(self._internals.state_defaults())
+        self._runner = self._internals.runner
         self._types = dict(self._internals.state_types())
         self.version: Final = machine.version
         if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
@@ -47,15 +47,15 @@ class MachineCode:
         ]
         for version in versions:
             try:
-                machine_record_codec.decode(machine_record_codec.encode(self._record(version)))
+                machine_record_codec.decode(machine_record_codec.encode(self.record(version)))
             except CodecError as error:
                 raise ConfigError(
                     f"the schema of version {version} of {self._name} cannot be recorded in the log: "
                     f"{error}. Declare fewer fields, or divide the commands among several machines"
                 ) from error
 
-    def _record(self, version: int) -> MachineRecord:
-        defaults = tuple(sorted(self._defaults.items()))
+    def record(self, version: int) -> MachineRecord:
+        defaults = tuple(sorted(self._internals.state_defaults(version).items()))
         # The code of an earlier version may have narrower types, which this code does not know.
         types = tuple(self._types.items()) if version == self.version else ()
         return MachineRecord(version, self._signature, self.schemas[version - 1], defaults, types)
@@ -64,7 +64,7 @@ class MachineCode:
         """Return the encoded record of a version. It is empty if there is nothing to record."""
         if version == 1 and not self.schemas[0]:
             return b""
-        return machine_record_codec.encode(self._record(version))
+        return machine_record_codec.encode(self.record(version))
 
     def describes(self, record: MachineRecord) -> bool:
         """Return True if the record has a schema, and it is not that of a machine before a rebind."""
@@ -79,17 +79,36 @@ class MachineCode:
                 f"{version} or later. Its data is intact"
             )
 
-    def require(self, record: MachineRecord, where: str) -> None:
-        """Check that this code has a record's version, with the same schema, state types and defaults."""
+    def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
+        """Check that this code has a record's version, with the same schema, state types and defaults.
+
+        A `Machine` need not fit a superseded version. So its difference from an earlier version is
+        returned instead of raised, and counts only if no later record follows.
+        """
         self.require_version(record.version, where)
+        mismatch = self._compare(record, where) if self.describes(record) else None
+        if mismatch is not None and (self._runner is None or record.version == self.version):
+            raise mismatch
+        return mismatch
+
+    def _compare(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         schema = self.schemas[record.version - 1]
-        if schema and self.describes(record) and record.schema != schema:
+        if (schema or self._runner) and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
-            raise GroupMismatch.at(record.version, difference)
-        change = describe_changed_default(self._name, self._defaults, record.defaults)
-        change = change or describe_changed_type(self._name, self._types, record.types)
-        if change and self.describes(record):
-            raise GroupMismatch(change)
+            return GroupMismatch.at(record.version, difference)
+        name, defaults = self._name, self._internals.state_defaults(record.version)
+        change = describe_changed_type(name, self._types, record.types)
+        if self._runner is not None:
+            change = change or self._runner.definition.state.describe_undeclared(name, record)
+        change = change or describe_changed_default(name, defaults, record.defaults)
+        return GroupMismatch(change) if change else None
+
+    def enforce(self, record: MachineRecord) -> None:
+        """Limit what the commands of a `Machine` write to the record that is now in force."""
+        if self._runner is not None:
+            self._runner.enforce(
+                record if self.describes(record) else MachineRecord(record.version)
+            )
 
     def migrate(self, old: int, new: int, index: int) -> None:
         for version in range(old + 1, new + 1):

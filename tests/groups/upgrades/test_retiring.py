@@ -1,0 +1,269 @@
+"""Commands, attributes and fields that a version retires, and state that it does not have yet."""
+
+# The classes of each release are built at run time, as if their module had been edited.
+# mypy: disable-error-code="valid-type,name-defined,misc"
+# pyright: basic, reportInvalidTypeForm=false
+
+import asyncio
+import enum
+from collections.abc import Callable
+from dataclasses import dataclass, make_dataclass
+from typing import Annotated, Any, NamedTuple
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+from mosaik import Machine, Rejected, Retired, Since, command, query
+from mosaik.errors import CodecError, CommandFailed, ConfigError, GroupMismatch, Offline
+from mosaik.machines.declarations.row_schema import RowSchema
+from mosaik.testing import MachineHarness
+from tests.client.member import member
+from tests.groups.upgrades.support import Nodes
+
+EVERYTHING = ("command", "field", "attribute")
+
+
+def shop(version: int, *deleted: str) -> Any:
+    """Version 2 renames `Order.fax` to `phone` and `count` to `placed`, and retires `send_fax`."""
+
+    def old(of: Any) -> Any:
+        return Annotated[of, Retired(2)] if version > 1 else of
+
+    @dataclass
+    class Order:
+        customer: str
+        if "field" not in deleted:
+            fax: old(str) = ""
+        if version > 1:
+            phone: Annotated[str, Since(2)] = ""
+
+    class Shop(Machine, name="shop", version=version):
+        orders: dict[int, Order] = {}
+        last: Order = Order("nobody")
+        if "attribute" not in deleted:
+            count: old(int) = 0
+        if version > 1:
+            placed: int = 0
+
+        @command
+        def place(self, number: str, as_version: int = 0) -> int:
+            if (as_version or self.context.version) == 1:
+                self.count += 1
+                self.orders[self.count] = Order("ann", fax=number)
+                self.last = Order("ann", fax=number)
+                return self.count
+            self.placed += 1
+            self.orders[self.placed] = Order("ann", phone=number)
+            return self.placed
+
+        @command
+        def remind(self) -> None:
+            self.schedule(Shop.send_fax(), after=60, key="reminder")
+
+        if "command" not in deleted:
+
+            @command(retired=2 if version > 1 else None)
+            def send_fax(self) -> str:
+                return "sent"
+
+        @query
+        def phones(self) -> list[str]:
+            return [self.last.customer, *(each.phone for each in self.orders.values())]
+
+        def migrate(self, version: int) -> None:
+            if version == 2 and not deleted:
+                self.placed = self.count
+                for order in self.orders.values():
+                    order.phone = order.fax
+
+    return Shop
+
+
+OLD, MARKED, CLEAN = shop(1), shop(2), shop(2, *EVERYTHING)
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_retired_code_is_deleted_in_rolling_upgrades(
+    nodes: Nodes, has_snapshot: bool
+) -> None:
+    await nodes.form(OLD(), OLD(), OLD(), auto_upgrade=False)
+    for node in nodes:
+        group = await node.restart(MARKED())
+        await group.execute(MARKED.place("1"))
+        assert (await group.execute(MARKED.send_fax(), idempotency_key="a")).result == "sent"
+        if has_snapshot:
+            await group.snapshot()
+    group = nodes[0].group
+    assert await group.upgrade() == 2
+    assert (await group.execute(MARKED.send_fax(), idempotency_key="a")).result == "sent"
+    with pytest.raises(Rejected, match="send_fax was retired in version 2"):
+        await group.execute(MARKED.send_fax())
+    with pytest.raises(CommandFailed, match=r"Shop\.count cannot be stored"):
+        await group.execute(MARKED.place("1", as_version=1))
+    for number, node in enumerate(nodes, 4):
+        group = await node.restart(CLEAN())
+        assert (await group.execute(CLEAN.place("2"))).result == number
+    await (await nodes.add()).start(CLEAN()).when().online()
+    for node in nodes:
+        assert await node.group.query(CLEAN.phones()) == ["ann", *"111222"]
+
+
+@pytest.mark.slow
+async def test_members_with_and_without_retired_code_restart_together(nodes: Nodes) -> None:
+    one, other = await nodes.form(OLD(), OLD())
+    for node in nodes:
+        await node.restart(MARKED())
+    await one.group.upgrade()
+    await asyncio.gather(*(node.group.close() for node in nodes))
+    await asyncio.gather(one.start(MARKED()).when().online(), other.start(CLEAN()).when().online())
+    if (await nodes.by_role())[0] is one:
+        await one.group.transfer_leadership(other.peer)
+    with pytest.raises(Offline, match=r"send_fax.*retired"):
+        await one.group.execute(MARKED.send_fax())
+    assert (await one.group.execute(MARKED.place("1"))).result == 1
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize(
+    ("deleted", "named"),
+    [("field", "Order.fax"), ("attribute", "Shop.count"), ("command", "send_fax")],
+)
+async def test_code_that_is_deleted_too_early_is_refused(
+    nodes: Nodes, deleted: str, named: str, has_snapshot: bool
+) -> None:
+    (node,) = await nodes.form(OLD())
+    await node.group.execute(OLD.place("1"))
+    if has_snapshot:
+        await node.group.snapshot()
+    await node.group.close()
+    for version in (1, 2):
+        error = await node.failure(shop(version, deleted)())
+        assert isinstance(error, GroupMismatch)
+        assert named in str(error)
+        with pytest.raises(ConfigError, match=named):
+            MachineHarness(OLD).restart(shop(version, deleted))
+    assert (await (await node.restart(OLD())).execute(OLD.place("1"))).result == 2
+
+
+@pytest.mark.parametrize(("code", "error"), [(MARKED, Rejected), (CLEAN, CodecError)])
+async def test_old_client_loses_only_the_retired_command(code: Any, error: Any) -> None:
+    async with member(code()) as node, node.client(OLD()) as client:
+        calls = [client.execute(it) for it in (OLD.place("1"), OLD.send_fax(), OLD.place("2"))]
+        with pytest.raises(error, match=r"send_fax.*retired"):
+            await calls.pop(1)
+        assert [(await each).result for each in calls] == [1, 2]
+
+
+def test_command_is_not_retired_while_a_timer_has_it() -> None:
+    harness = MachineHarness(MARKED, version=1)
+    harness.execute(MARKED.remind())
+    with pytest.raises(ConfigError, match=r"send_fax.*'reminder'"):
+        harness.upgrade()
+    harness.advance(60)
+    harness.upgrade()
+    with pytest.raises(ConfigError, match="cannot be scheduled"):
+        harness.execute(MARKED.remind())
+
+
+@pytest.mark.parametrize("deleted", ["field", "attribute"])
+def test_upgrade_from_a_record_without_a_schema_drops_nothing_unmarked(
+    deleted: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RowSchema, "describe", lambda *_: {})  # as mosaik 0.9 wrote it
+    old, new = (make_dataclass("Entry", [(it, int, 0) for it in names]) for names in ("ab", "a"))
+    harness = MachineHarness(OLD if deleted == "attribute" else storing(old, lambda: old(1, 2)))
+    code = type(harness.machine)
+    harness.execute(code.place("1") if code is OLD else code.store())
+    harness.restart(shop(2, deleted) if code is OLD else storing(new, new, 2))
+    with pytest.raises((CodecError, ConfigError), match=r"no field 'b'|count has data"):
+        harness.upgrade()
+
+
+def storing(of: Any, make: Callable[[], Any], version: int = 1) -> Any:
+    class Store(Machine, name="store", version=version):
+        rows: dict[int, of] = {}
+
+        @command
+        def store(self) -> None:
+            self.rows[len(self.rows)] = make()
+
+    return Store
+
+
+Narrow: Any = make_dataclass("Entry", [("a", int)])
+Wide: Any = make_dataclass("Entry", [("a", int), ("b", int, 0)])
+Other: Any = make_dataclass("Other", [("c", int)])
+FEW, MORE = (enum.Enum("Kind", names) for names in ("A", "RENAMED B"))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "fitting", "value", "named"),
+    [
+        (Narrow, Wide, Wide(1), Wide(1, 2), "Entry.b"),
+        (list[Narrow], list[Wide], [Wide(1)], [Wide(1, 2)], "Entry.b"),
+        (Narrow, Narrow | Other, Narrow(1), Other(1), "the class Other"),
+        (FEW, MORE, MORE(1), MORE(2), "Kind.B"),
+    ],
+)
+def test_command_cannot_store_what_the_version_in_force_lacks(
+    old: Any, new: Any, fitting: Any, value: Any, named: str
+) -> None:
+    before, after = storing(old, list), storing(new, iter([value, fitting, value]).__next__, 2)
+    harness = MachineHarness(before)
+    harness.restart(after)
+    with pytest.raises(CodecError, match=f"{named} cannot be stored"):
+        harness.execute(after.store())
+    harness.execute(after.store())
+    harness.restart(before)
+    assert len(harness.machine.rows) == 1
+    harness.restart(after)
+    harness.upgrade()
+    harness.execute(after.store())
+    assert harness.machine.rows == {0: fitting, 1: value}
+
+
+@pytest.mark.parametrize("base", [msgspec.Struct, pydantic.BaseModel, NamedTuple, object])
+def test_retired_field_is_removed_from_each_kind_of_record(base: Any) -> None:
+    def entry(of: Any) -> Any:
+        class Entry(base):
+            a: int
+            if of is not None:
+                b: of = 0
+
+        return attrs.define(Entry) if base is object else Entry
+
+    marked, clean = entry(Annotated[int, Retired(2)]), entry(None)
+    code = storing(marked, lambda: marked(a=1, b=2), 2)
+    harness = MachineHarness(code, version=1)
+    harness.execute(code.store())
+    harness.upgrade()
+    assert harness.machine.rows == {0: marked(a=1)}
+    with pytest.raises(CodecError, match=r"Entry\.b cannot be stored"):
+        harness.execute(code.store())
+    harness.restart(storing(clean, list, 2))
+    assert harness.machine.rows == {0: clean(a=1)}
+
+
+@pytest.mark.parametrize(
+    ("field", "remedy"),
+    [
+        ((Annotated[int, Retired(2)],), "has no default"),
+        ((Annotated[int, Retired(3)], 0), "version=3"),
+        ((Annotated[int, Retired(2)] | None, 0), "around the whole type"),
+    ],
+)
+def test_misplaced_mark_is_refused(field: Any, remedy: str) -> None:
+    with pytest.raises(ConfigError, match=remedy):
+        storing(make_dataclass("Entry", [("a", *field)]), list, 2)
+
+
+def test_argument_is_retired_only_with_its_command() -> None:
+    with pytest.raises(ConfigError, match="with retired=2"):
+
+        class Fax(Machine, name="fax", version=2):
+            @command
+            def send(self, to: Annotated[str, Retired(2)] = "") -> None: ...
