@@ -10,6 +10,7 @@ from mosaik.machines.machine import Machine
 from mosaik.machines.map import Map, string_map
 from mosaik.machines.noop import NoOp
 from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.machines.values.registration import register_type
 from mosaik.machines.values.table import Table
 from mosaik.primitives.hard_state import LogId
 
@@ -30,5 +31,6 @@ __all__ = [
     "Table",
     "command",
     "query",
+    "register_type",
     "string_map",
 ]

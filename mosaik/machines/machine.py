@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from inspect import getattr_static
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
 from blake3 import blake3
 
@@ -59,14 +59,16 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     * `name` identifies the machine and is part of the group id. Only a base class may omit it.
     * `version` is the newest version that the class implements. It starts at 1.
 
+    A generic machine gets its types from a subscript, as in `Cache[str, int]()`, or from a subclass.
+
     Raises:
         ConfigError: When the class is defined, if a declaration is invalid. When it is instantiated,
-            if it has no name.
+            if it has no name or a type argument is not supported.
     """
 
     __name: ClassVar[str] = ""
     __version: ClassVar[int] = 1
-    __definition: ClassVar[Definition]
+    __definition: Definition
     _mosaik_runner: Runner
 
     def __init_subclass__(
@@ -91,16 +93,35 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                     f"{cls.__name__} overrides {member}, but mosaik keeps the state of a Machine. "
                     "Declare the state as attributes, or derive the class from StateMachine"
                 )
-        bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
-        cls.__definition = Definition(cls, bases, cls.__version)
+        cls.__definition = cls.__define(())
         for each, attribute in cls.__definition.state.attributes.items():
             default = getattr_static(cls, each, attribute.initial())
             if not isinstance(default, StateDescriptor):
                 setattr(cls, each, StateDescriptor(each, default))
         cls.__definition.require_no_later_fields()
         for base in cls.__bases__:
-            if issubclass(base, Machine) and base.__name == cls.__name != "":
+            is_generic = bool(getattr(base, "__parameters__", ()))
+            if issubclass(base, Machine) and base.__name == cls.__name != "" and not is_generic:
                 cls.__definition.require_extension_of(base.__definition)
+
+    @classmethod
+    def __define(cls, types: tuple[Any, ...]) -> Definition:
+        bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
+        return Definition(cls, bases, cls.__version, types)
+
+    if not TYPE_CHECKING:
+
+        def __class_getitem__(cls, types: Any) -> Any:
+            alias = super().__class_getitem__(types)
+            # Refuse unsupported types now: `typing` would hide the error of `__specialize`.
+            cls.__define(get_args(alias))
+            return alias
+
+    def __specialize(self, types: tuple[Any, ...]) -> None:
+        """Start again, in the empty state, with these type arguments."""
+        definition = self.__define(types)
+        vars(self).update(_Machine__types=types, _Machine__definition=definition)
+        vars(self)[RUNNER] = Runner(self, definition)
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         # The state is created here, so that a subclass need not call `__init__`.
@@ -119,9 +140,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         """Return the settings, the attributes, and under one further name the timers and events."""
         runner = self._mosaik_runner
         state = {name: runner.peek(name) for name in self.__definition.state.attributes}
-        return {**vars(self), **state, RUNNER: runner.internal_chunks()}
+        settings = {name: it for name, it in vars(self).items() if it is not self.__definition}
+        return {**settings, **state, RUNNER: runner.internal_chunks()}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
+        if types := state.get("_Machine__types"):
+            self.__specialize(types)
         self.restore(state[RUNNER])
         for name, value in state.items():
             if name in self.__definition.state.attributes:
@@ -134,6 +158,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         def __setattr__(self, name: str, value: Any) -> None:
             if name in self.__definition.state.attributes:
                 self._mosaik_runner.set(name, value)
+            elif name == "__orig_class__":
+                # `Cache[str, int]()` assigns this after `__init__`.
+                self.__specialize(get_args(value))
             else:
                 self.__set_undeclared(name, value)
 
@@ -277,7 +304,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         definition = self.__definition
         handlers = (*definition.commands.values(), *definition.queries.values())
         state = (each.of for each in definition.state.attributes.values())
-        return _tuple_of(Any, *(each.method.result for each in handlers), *state)
+        return _tuple_of(Any, *(each.result_type for each in handlers), *state)
 
     def signature(self) -> Digest:
         """Return the digest of the machine's name. Override it to add settings that affect commands."""

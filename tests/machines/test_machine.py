@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import copy
 import pickle
-import types
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar
+from typing import Annotated, Any, ClassVar, Final
 
 import attrs
 import msgspec
@@ -23,9 +22,6 @@ from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.testing import MachineHarness
-
-V = TypeVar("V")
-GENERIC: Final[Any] = Generic
 
 
 @dataclass
@@ -207,11 +203,6 @@ def test_machine_in_a_function_takes_its_types_from_the_arguments(value: Any) ->
     with pytest.raises(CodecError):
         cell.execute(cls.push(5))
     assert copy.deepcopy(cell.machine).values == [value, value]
-
-
-def test_generic_machine_is_refused_with_a_remedy() -> None:
-    with pytest.raises(ConfigError, match=r"Table is generic.*in a function"):
-        types.new_class("Table", (Machine, GENERIC[V]), {"name": "table"})
 
 
 def test_annotations_may_name_a_class_of_the_enclosing_function() -> None:

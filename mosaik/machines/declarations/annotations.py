@@ -6,10 +6,11 @@ import sys
 from collections.abc import Callable
 from inspect import currentframe
 from types import SimpleNamespace
-from typing import Any, Final, get_origin, get_type_hints
+from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
 
 from mosaik.errors import CodecError, ConfigError
+from mosaik.primitives.encoding.annotations import class_in, substituted
 from mosaik.primitives.encoding.declared_types import require_round_trip
 
 #: The global and local names at each machine's class statement.
@@ -32,7 +33,7 @@ def remember_scope(cls: type) -> None:
 
 
 def _is_type(value: object) -> bool:
-    return isinstance(value, type) or get_origin(value) is not None
+    return isinstance(value, type | TypeVar) or get_origin(value) is not None
 
 
 def evaluate(annotation: Any, owner: type, where: str) -> Any:
@@ -40,6 +41,7 @@ def evaluate(annotation: Any, owner: type, where: str) -> Any:
     module, local = _scopes.get(owner) or (vars(sys.modules[owner.__module__]), {})
     # Methods are left out of the scope, so that one named `list` or `set` hides no type.
     scope = local | {name: each for name, each in vars(owner).items() if _is_type(each)}
+    scope |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
     holder = SimpleNamespace(__annotations__={"it": annotation})
     try:
         return get_type_hints(holder, module, scope, include_extras=True)["it"]
@@ -58,3 +60,13 @@ def require_supported(
         check(of)
     except CodecError as error:
         raise ConfigError(f"{where}: {error}") from error
+
+
+def bind_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, dict[Any, Any]]:
+    """Return what the type variables stand for in a class with these arguments, and in each base."""
+    own = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
+    found: dict[type, dict[Any, Any]] = {}
+    for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
+        passed = tuple(substituted(each, own) for each in get_args(base))
+        found |= bind_variables(class_in(base), passed)
+    return found | {cls: own}

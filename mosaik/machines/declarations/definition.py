@@ -22,6 +22,7 @@ import msgspec
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.calls import Command, describe_misuse, preview
 from mosaik.machines.declarations.annotations import (
+    bind_variables,
     evaluate,
     require_supported,
 )
@@ -31,7 +32,7 @@ from mosaik.machines.declarations.state import Attribute, DeclaredState, StateDe
 from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.table import Table
-from mosaik.primitives.encoding.annotations import annotations_within, class_in
+from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
 from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
@@ -48,10 +49,12 @@ class Handler(NamedTuple):
     """What a machine needs to run one command or query.
 
     `run` takes a machine and a call. `arguments_version` returns the version that a call's arguments need;
-    it is None if that is always 1.
+    it is None if that is always 1. The types have the machine's type arguments filled in.
     """
 
     method: Method
+    call_type: Any
+    result_type: Any
     run: Callable[[Any, Any], Any]
     arguments_version: Callable[[Any], int] | None
 
@@ -64,11 +67,6 @@ def is_mutable(value: object) -> bool:
 
 def declare_methods(cls: type, reserved: Collection[str]) -> None:
     """Check the body of a new class and declare its methods. `reserved` holds the names of `Machine`."""
-    if getattr(cls, "__parameters__", ()):
-        raise ConfigError(
-            f"{cls.__name__} is generic, but a machine must name its types; define the class in a "
-            "function that takes them as arguments"
-        )
     annotations = inspect.get_annotations(cls)
     for name, value in vars(cls).items():
         where = f"{cls.__name__}.{name}"
@@ -93,14 +91,17 @@ def declare_methods(cls: type, reserved: Collection[str]) -> None:
 
 
 class Definition:
-    """Everything that is derived from a machine's class.
+    """Everything that is derived from a machine's class and its type `arguments`.
 
     `bases` are the class and those of its bases that may declare something, in resolution order.
     `commands` and `queries` have the handlers by the class of their calls. An invalid declaration raises
     `ConfigError`.
     """
 
-    def __init__(self, cls: type, bases: list[type], version: int) -> None:
+    def __init__(
+        self, cls: type, bases: list[type], version: int, arguments: tuple[Any, ...] = ()
+    ) -> None:
+        self._bindings = bind_variables(cls, arguments)
         self._name = cls.__name__
         self._version = version
         self.commands: Final[dict[type, Handler]] = {}
@@ -122,8 +123,10 @@ class Definition:
                 )
             table = self.commands if method.base is Command else self.queries
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
-        self.command_type: Final = _union([*self.commands, FireTimer])
-        self.query_type: Final = _union([*self.queries])
+        self.command_type: Final = _union(
+            [*(it.call_type for it in self.commands.values()), FireTimer]
+        )
+        self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
         self.state: Final = DeclaredState(self._attributes(bases, members))
 
@@ -133,14 +136,20 @@ class Definition:
                 f"{where} has since={method.since}, but the machine's version is {self._version}; "
                 f"declare the class with version={method.since}"
             )
-        require_supported(method.call, where)
-        for path, part in annotations_within(method.call) if method.base is Command else ():
+        bindings, call_type = self._bindings[method.owner], method.call
+        if method.variables:
+            call_type = call_type[tuple(bindings.get(each, each) for each in method.variables)]
+        require_supported(call_type, where)
+        for path, part in annotations_within(call_type) if method.base is Command else ():
             if retired_of(part) < method.retired:
                 raise ConfigError(
                     f"{path} is retired, but the arguments of a command cannot shrink. Mark "
                     f"{where} with retired={retired_of(part)}, and add a command that does not take it"
                 )
-        return Handler(method, _runner(method), required_version_of(method.call))
+        result_type = substituted(method.result, bindings)
+        arguments = {name: substituted(of, bindings) for name, of in method.arguments.items()}
+        run = _runner(method, arguments)
+        return Handler(method, call_type, result_type, run, required_version_of(call_type))
 
     def required_version(self, request: object) -> int:
         handler = self.commands.get(type(request)) or self.queries.get(type(request))
@@ -152,7 +161,7 @@ class Definition:
 
     def result_type(self, request: object) -> Any:
         handler = self.commands.get(type(request)) or self.queries.get(type(request))
-        return Any if handler is None else handler.method.result
+        return Any if handler is None else handler.result_type
 
     @cached_property
     def command_codec(self) -> Codec[Any]:
@@ -192,7 +201,7 @@ class Definition:
             path: shape
             for each in self.commands.values()
             if each.method.since <= version < each.method.retired
-            for path, shape in describe_schema(each.method.call, version).items()
+            for path, shape in describe_schema(each.call_type, version).items()
         }
 
     def describe_types(self) -> dict[str, str]:
@@ -200,7 +209,7 @@ class Definition:
         schema = self.state.marked_schema(self._version, self._version)
         state = {name: self.state.attributes[name].of for name in schema.attributes}
         handlers = (*self.commands.values(), *self.queries.values())
-        types = (*state.values(), self.command_type, *(each.method.result for each in handlers))
+        types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
         parts = [kinds_within(of, name, set()) for name, of in state.items()]
         kinds: dict[str, set[str]] = {}
         for path, kind in chain(*parts, *map(numbers_within, types)):
@@ -224,8 +233,8 @@ class Definition:
         for each in (*self.commands.values(), *self.queries.values()):
             if each.arguments_version is None:
                 continue
-            current = describe_schema(each.method.call, self._version)
-            for path, shape in describe_schema(each.method.call, sys.maxsize).items():
+            current = describe_schema(each.call_type, self._version)
+            for path, shape in describe_schema(each.call_type, sys.maxsize).items():
                 if current.get(path) != shape:
                     raise ConfigError(
                         f"{self._name}.{path} is marked with a Since above the machine's version, "
@@ -254,7 +263,7 @@ class Definition:
                 where = f"{self._name}.{name}"
                 if _is_constant(annotation):
                     continue
-                of = evaluate(annotation, base, where)
+                of = substituted(evaluate(annotation, base, where), self._bindings[base])
                 if name not in members and class_in(of) is not Table:
                     raise ConfigError(
                         f"{where} has no default. Give it its value in the empty state, or annotate "
@@ -278,10 +287,10 @@ def _union(types: list[Any]) -> Any:
     return reduce(lambda one, other: one | other, types) if types else _Nothing
 
 
-def _runner(method: Method) -> Callable[[Any, Any], Any]:
+def _runner(method: Method, arguments: dict[str, Any]) -> Callable[[Any, Any], Any]:
     """Return a function that runs a call on a machine."""
     function, values_of = method.function, msgspec.structs.astuple
-    sets = {name: cls for name, of in method.arguments.items() if (cls := stable_set_type(of))}
+    sets = {name: cls for name, of in arguments.items() if (cls := stable_set_type(of))}
     keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
 
     def run_positional(machine: Any, call: Any) -> Any:

@@ -27,6 +27,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.declarations.annotations import evaluate, require_supported
 from mosaik.machines.values.classes import require_storable
+from mosaik.primitives.encoding.annotations import variables_of
 from mosaik.primitives.encoding.records import NEVER, since_of
 
 P = ParamSpec("P")
@@ -142,6 +143,11 @@ class Method:
             )
         return of
 
+    @property
+    def variables(self) -> tuple[Any, ...]:
+        """The type variables in the arguments. They are the type parameters of `call`."""
+        return tuple(dict.fromkeys(it for of in self.arguments.values() for it in variables_of(of)))
+
     def _define_call(self, name: str, parameters: list[inspect.Parameter]) -> Any:
         def define(base: tuple[Any, ...], *, kw_only: bool) -> Any:
             fields = [each for each in parameters if (each.kind is each.KEYWORD_ONLY) == kw_only]
@@ -155,10 +161,13 @@ class Method:
             options |= {"frozen": True, "forbid_unknown_fields": True}
             return types.new_class(name, base, options, lambda body: body.update(namespace))
 
-        call = define((msgspec.Struct, self.base), kw_only=False)
+        generic: Any = Generic
+        variables = self.variables
+        bases = (msgspec.Struct, self.base, *([generic[variables]] if variables else []))
+        call = define(bases, kw_only=False)
         if any(each.kind is each.KEYWORD_ONLY for each in parameters):
             # `kw_only` applies to all the fields that one class adds.
-            call = define((call,), kw_only=True)
+            call = define((call[variables] if variables else call,), kw_only=True)
         return call
 
 

@@ -37,6 +37,7 @@ from mosaik.primitives.encoding.annotations import (
     parts_of,
     unaliased,
     union_members,
+    variables_of,
 )
 from mosaik.primitives.encoding.records import (
     NEVER,
@@ -145,9 +146,10 @@ def _unstorable(part: Any, cls: Any) -> str:
     if not (cls in ATOMS or cls in (Any, object) or is_abstract or is_typed_dict or shape_of(cls)):
         return (
             f"{cls.__module__}.{cls.__qualname__} cannot be saved; use a dataclass, a standard "
-            "container, or the text, number or bytes that it can be made from"
+            "container, or the text, number or bytes that it can be made from, or call register_type()"
         )
-    if cls is Table and get_args(part) and not has_places(get_args(part)[0]):
+    keys = get_args(part)[:1] if cls is Table else ()
+    if any(not variables_of(each) and not has_places(each) for each in keys):
         return (
             "the keys of a Table must be text, bytes, numbers, UUIDs, dates, members of one enum, "
             "or tuples of them; for a time, use its timestamp"

@@ -37,6 +37,7 @@ from mosaik.primitives.encoding.records import (
     is_model,
     is_object_class,
 )
+from mosaik.primitives.encoding.registered import CONVERTERS
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
@@ -114,6 +115,20 @@ class _Scalar(Shape):
 
     def step(self, names: Names, parts: Sequence[Any], at: int) -> str:
         return ""
+
+
+class _Registered(_Scalar):
+    """A class from `register_type`. Its one part is an atom, so a value need not exist before it."""
+
+    is_scalar = False
+
+    def __init__(self, cls: Any) -> None:
+        encode, decode = CONVERTERS[cls]
+        super().__init__(cls, lambda value: (encode(value),), decode)
+        self.is_mutable = cls.__hash__ in (None, object.__hash__)
+
+    def new(self) -> Any:
+        return None
 
 
 class _Member(Shape):
@@ -397,6 +412,8 @@ def shape_of(cls: Any) -> Shape | None:
     """Return the shape of a class that is not an atom, or None if it is not supported."""
     if cls in _BY_CLASS:
         return _BY_CLASS[cls]
+    if cls in CONVERTERS:
+        return _Registered(cls)
     if issubclass(cls, Enum):
         return _Member(cls)
     if issubclass(cls, Digest):

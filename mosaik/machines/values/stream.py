@@ -348,4 +348,6 @@ class Reader:
             if not (self._classes.across_versions and issubclass(shape.cls, Enum)):
                 raise
             return Unknown(shape.cls.__name__, names[0] if parts[0] is None else parts[0])
+        if layout.has_identity and empty is None:  # It is registered, and so holds no other object.
+            self._objects[-1] = value
         return value

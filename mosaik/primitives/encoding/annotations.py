@@ -37,7 +37,7 @@ def unaliased(part: Any) -> Any:
     if isinstance(part, TypeVar):
         return unaliased(part.__bound__ or Any)
     if hasattr(origin, "__value__"):
-        return unaliased(_substituted(origin.__value__, _bind(part)))
+        return unaliased(substituted(origin.__value__, _bind(part)))
     return unaliased(part.__supertype__) if hasattr(part, "__supertype__") else part
 
 
@@ -68,7 +68,7 @@ def bound_fields(record: Any) -> list[RecordField]:
     bindings, fields = _bind(record), fields_of(get_origin(record) or record)
     if not bindings:
         return list(fields)
-    return [field._replace(annotation=_substituted(field.annotation, bindings)) for field in fields]
+    return [field._replace(annotation=substituted(field.annotation, bindings)) for field in fields]
 
 
 def annotations_within(of: Any) -> tuple[tuple[str, Any], ...]:
@@ -180,12 +180,20 @@ def parts_of(part: Any, path: str) -> Iterator[tuple[str, Any]]:
         yield f"{path}[item]", args[0]
 
 
-def _substituted(part: Any, bindings: _Bindings) -> Any:
+def variables_of(part: Any) -> tuple[Any, ...]:
+    """Return the type variables in an annotation."""
+    if isinstance(part, TypeVar):
+        return (part,)
+    if is_model(part):  # `Model[T]` is a class, not an alias
+        return tuple(part.__pydantic_generic_metadata__["parameters"])
+    return getattr(part, "__parameters__", ()) if get_origin(part) else ()
+
+
+def substituted(part: Any, bindings: _Bindings) -> Any:
+    """Replace the type variables in an annotation. Those without a binding are kept."""
     if isinstance(part, TypeVar):
         return bindings.get(part, part)
-    variables = getattr(part, "__parameters__", ()) if get_origin(part) else ()
-    if bindings and is_model(part):  # `Model[T]` is a class, not an alias
-        variables = part.__pydantic_generic_metadata__["parameters"]
+    variables = variables_of(part) if bindings else ()
     return part[tuple(bindings.get(each, each) for each in variables)] if variables else part
 
 
@@ -196,5 +204,5 @@ def _bind(part: Any) -> _Bindings:
     bound = own
     for base in getattr(generic, "__orig_bases__", ()):
         if is_record(get_origin(base) or base):
-            bound = {**_bind(_substituted(base, own)), **bound}
+            bound = {**_bind(substituted(base, own)), **bound}
     return bound

@@ -17,10 +17,11 @@ import msgspec
 from msgspec import Raw, inspect
 
 from mosaik.errors import CodecError, FrameTooLarge
-from mosaik.primitives.encoding.annotations import check_since
+from mosaik.primitives.encoding.annotations import check_since, class_in
 from mosaik.primitives.encoding.canonical import container_header, encode_canonical, has_fixed_order
 from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.primitives.encoding.records import is_model, is_record
+from mosaik.primitives.encoding.registered import CONVERTERS
 from mosaik.primitives.encoding.round_trip import describe_loss, equal, hides_changes
 from mosaik.primitives.encoding.type_info import (
     Record,
@@ -140,6 +141,8 @@ def to_plain(value: Any) -> Any:
     # msgspec does not encode subclasses of bytes, so an identifier is sent as plain bytes.
     if isinstance(value, Digest):
         return bytes(value)
+    if (converter := CONVERTERS.get(value.__class__)) is not None:
+        return converter.encode(value)
     if is_model(value.__class__):  # in a part of type `Any`, like a dataclass
         return dict(value)
     # msgspec expects this exception from a hook for an unsupported type.
@@ -149,6 +152,8 @@ def to_plain(value: Any) -> Any:
 def _from_plain(of: type, value: Any) -> Any:
     if of is object:
         return value
+    if (converter := CONVERTERS.get(class_in(of))) is not None:
+        return converter.decode(msgspec.convert(value, bytes))  # JSON has them in Base64.
     if issubclass(of, Digest) and isinstance(value, bytes):
         return of.from_bytes(value)
     raise NotImplementedError(f"Decoding objects of type {of.__name__} is unsupported")
@@ -169,7 +174,7 @@ def _json_converter(cls: Any) -> Convert | None:
 
 
 def _from_json(of: type[object], value: Any) -> Any:
-    if not issubclass(of, Digest):
+    if not issubclass(class_in(of), Digest):
         return _from_plain(of, value)
     # Users write an id in hexadecimal digits, and `to_json` writes it in Base64.
     with suppress(TypeError, ValueError):
@@ -219,8 +224,8 @@ def _analyse(of: Any) -> _Analysis:
     # msgspec accepts any class here and fails only on the first value, so check the classes now.
     info = inspect.type_info(wire)
     for part in walk(info):
-        cls: type[Any] = part.cls if isinstance(part, inspect.CustomType) else object
-        if cls is not object and not issubclass(cls, Digest):
+        cls: type[Any] = class_in(part.cls) if isinstance(part, inspect.CustomType) else object
+        if cls is not object and cls not in CONVERTERS and not issubclass(cls, Digest):
             raise CodecError(
                 f"{cls.__module__}.{cls.__qualname__} cannot be encoded; make it a msgspec.Struct "
                 "or a dataclass, or carry it as the text, number or bytes that it can be made from"

@@ -16,6 +16,7 @@ from mosaik.errors import CodecError
 from mosaik.primitives.encoding.annotations import annotations_within, is_union
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.records import is_record
+from mosaik.primitives.encoding.registered import CONVERTERS
 from mosaik.primitives.encoding.type_info import cached_by_type, type_info
 from mosaik.primitives.encoding.wire_type import wire_type
 from mosaik.primitives.ids import Digest
@@ -32,7 +33,7 @@ _REMEDIES: Final[dict[type[Any], str]] = {
     abc.Set: "declare set[T] or frozenset[T]",
     abc.Sequence: "declare list[T] or tuple[T, ...]",
     object: "make it a msgspec.Struct or a dataclass, or carry it as the text, number or bytes that it "
-    "can be made from",
+    "can be made from, or call register_type()",
 }
 
 
@@ -68,7 +69,7 @@ def _unknown_class(part: Any) -> str:
     cls = get_origin(part) or part
     if is_union(part) or is_record(cls) or not isinstance(cls, type):
         return ""
-    if cls in (object, Annotated) or issubclass(cls, Digest):
+    if cls in (object, Annotated, *CONVERTERS) or issubclass(cls, Digest):
         return ""
     try:
         if not isinstance(type_info(cls), inspect.CustomType):

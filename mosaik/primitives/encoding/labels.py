@@ -13,6 +13,7 @@ from msgspec import inspect
 
 from mosaik.errors import CodecError
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.registered import CONVERTERS
 
 _KINDS: Final[dict[type[inspect.Type], str]] = {
     inspect.AnyType: "any",
@@ -56,7 +57,9 @@ def label_of(part: inspect.Type) -> str:
     """Return the kind and the constraints of a scalar or a container, without the types within it."""
     if isinstance(part, inspect.TupleType):
         return _label("tuple", fields=[True] * len(part.item_types))
-    if isinstance(part, inspect.CustomType):  # A codec accepts only `object` and `Digest`.
+    if isinstance(part, inspect.CustomType):
+        if part.cls in CONVERTERS:
+            return f"registered {part.cls.__name__}"
         return "any" if part.cls is object else "digest"
     limits = {name: _normalize_limit(getattr(part, name, None)) for name in _CONSTRAINTS}
     return _label(_KINDS[type(part)], **limits)

@@ -19,6 +19,7 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.primitives.encoding.records import is_object_class, post_init_of
+from mosaik.primitives.encoding.registered import CONVERTERS
 from mosaik.primitives.encoding.type_info import class_of, is_any, members_of
 
 _ANY: Final = inspect.AnyType()
@@ -93,6 +94,8 @@ def _changed(sent: Any, received: Any, declared: inspect.Type) -> str:
 
 def _same_content(sent: Any, received: Any) -> bool:
     """Return True if two scalars of one class have the same content although they compare unequal."""
+    if (converter := CONVERTERS.get(_class(sent))) is not None:
+        return converter.encode(sent) == converter.encode(received)
     if isinstance(sent, datetime) and sent.tzinfo and received.tzinfo:
         return bool(sent.astimezone(UTC) == received)  # an ambiguous local time equals no UTC time
     return msgspec.msgpack.encode(sent, enc_hook=bytes) == msgspec.msgpack.encode(

@@ -1,0 +1,47 @@
+"""`register_type`: support for a class that mosaik does not know."""
+
+from collections.abc import Callable
+from inspect import isclass
+from typing import Any, TypeVar
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.values.shapes import ATOMS, STANDARD, shape_of
+from mosaik.primitives.encoding.registered import CONVERTERS, Converter
+
+T = TypeVar("T")
+
+
+def register_type(
+    cls: type[T], *, encode: Callable[[T], bytes], decode: Callable[[bytes], T]
+) -> None:
+    """Allow the instances of a class in state, results, arguments and events.
+
+    Call it in every member and client, before a machine that names the class is defined. The name of the
+    class and the bytes are stored, so every later release must be able to read them.
+
+    Args:
+        cls: The exact class of the values. If it defines a hash, they must be immutable.
+        encode: Returns the bytes of a value, which must be the same while the value is unchanged.
+        decode: Returns a new value. It gets bytes from clients too, so it must not use `pickle`.
+
+    Raises:
+        ConfigError: `cls` is no class, is supported already, or derives from a standard type.
+    """
+    given: Any = cls
+    standard = (*ATOMS, *(shape.cls for shape in STANDARD.values()))
+    if not isclass(given) or issubclass(given, standard):
+        raise ConfigError(
+            f"register_type takes a class that derives from no standard value or container, not {cls!r}"
+        )
+    if cls not in CONVERTERS and shape_of(given) is not None:
+        raise ConfigError(f"{cls.__name__} is supported already; do not register it")
+
+    def encode_checked(value: T) -> bytes:
+        if type(encoded := encode(value)) is not bytes:
+            raise CodecError(
+                f"encode= of {cls.__name__} must return bytes, not {type(encoded).__name__}"
+            )
+        return encoded
+
+    CONVERTERS[cls] = Converter(encode_checked, decode)
+    shape_of.cache_clear()

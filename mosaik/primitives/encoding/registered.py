@@ -1,0 +1,14 @@
+"""The classes that the application converts to bytes itself; see `mosaik.machines.register_type`."""
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+
+class Converter(NamedTuple):
+    """The two directions between the values of one class and bytes."""
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+
+
+CONVERTERS: Final[dict[Any, Converter]] = {}
