@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from inspect import getattr_static
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
@@ -105,6 +106,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 cls.__definition.require_extension_of(base.__definition)
 
     @classmethod
+    @lru_cache(maxsize=64)  # A caller may subscript the class for each command.
     def __define(cls, types: tuple[Any, ...]) -> Definition:
         bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
         return Definition(cls, bases, cls.__version, types)

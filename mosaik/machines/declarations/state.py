@@ -113,7 +113,7 @@ class DeclaredState:
         """Return the classes that write rows of a schema, without the fields retired by `drops`."""
         classes = self._new_classes()
         for cls, field in schema.absent_fields() if schema else ():
-            with suppress(TypeError):  # Without a fixed default, no value can be left out.
+            with suppress(TypeError):  # `describe_misfit` reports it.
                 classes.omitted.setdefault(cls, {})[field.name] = field.fixed_default()
         for cls in filter(is_record, classes.declared):
             for field in fields_of(cls):
@@ -136,8 +136,8 @@ class DeclaredState:
         recorded = recorded_schema(self.classes, record.version, dict(record.types))
         return recorded or self.marked_schema(record.version, record.version)
 
-    def describe_undeclared(self, machine: str, record: MachineRecord) -> str:
-        """Describe an attribute or field that a record has and this code lacks, or return ""."""
+    def describe_misfit(self, machine: str, record: MachineRecord) -> str:
+        """Describe why this code cannot read all rows that a record allows, or return ""."""
         schema = self.schema_of(record)
         attributes = (
             f"{machine}.{it}" for it in sorted(schema.attributes - self.attributes.keys())
@@ -148,6 +148,11 @@ class DeclaredState:
                 f"Declare it as Annotated[TYPE, Retired({record.version + 1})], and remove it once "
                 f"version {record.version + 1} is in force"
             )
+        for cls, field in schema.absent_fields():
+            try:
+                field.fixed_default()
+            except TypeError as error:
+                return f"the stored values of {cls.__name__} lack a field, and {error}"
         return ""
 
 

@@ -368,18 +368,18 @@ class Runner:
             run(start, reached, (DROP, ORIGIN), workspace)
         for each in range(reached + 1, version + 1):
             workspace = Workspace(state, state.marked_schema(version, each - 1), drops=each)
-            run(
-                partial(self._machine.migrate, each),
-                each,
-                (DEFINE, MIGRATED, VALUE, each),
-                workspace,
-            )
+            migrate = partial(self._machine.migrate, each)
+            run(migrate, each, (DEFINE, MIGRATED, VALUE, each), workspace)
             removals = remove_retired(workspace, draft.rows, each, budget.check)
             draft.rows.apply(removals)
             effects.changes += removals
         require_no_retired_timer(self.definition, draft.rows, version)
         if version == self._machine.version:  # An earlier version may lack the attribute.
-            defaults = self._open(draft.rows, budget.check, is_query=False).large_defaults()
+            workspace = self._in_force
+            if reached < version:
+                workspace = Workspace(state, state.marked_schema(version, version), drops=version)
+            access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
+            defaults = Transaction(workspace, access).large_defaults()
             draft.rows.apply(defaults)
             effects.changes += defaults
         return split_effects(effects, budget)

@@ -87,7 +87,7 @@ class Workspace:
         self.classes: Final = state.classes_for(schema, drops)
         self.codec: Final = CellCodec(self.classes)
         self._schema: Final = schema
-        self._absent_names: Final = self.attributes.keys() - (schema or self).attributes
+        self.absent_names: Final = self.attributes.keys() - (schema or self).attributes
         #: `RowSchema.find_absent` by header.
         self._absent: Final[dict[bytes, str]] = {}
         #: The empty container for the cell of each head.
@@ -102,9 +102,9 @@ class Workspace:
         """Raise `CodecError` if changes, whose cells have some of these headers, exceed the schema."""
         if (schema := self._schema) is None:
             return
-        for change in changes if self._absent_names else ():
+        for change in changes if self.absent_names else ():
             for name in change[1] if change[0] == MOVE else (change[1],):
-                if name in self._absent_names and change[0] != DROP:
+                if name in self.absent_names and change[0] != DROP:
                     raise _not_in_force(self.attributes[name].where, schema.version)
         for header in headers:
             if (absent := self._absent.get(header)) is None:
@@ -248,7 +248,11 @@ class Transaction:
         changes: list[Change] = []
         for name, attribute in self._workspace.attributes.items():
             is_due = _is_large(attribute.default) and name not in self.access.rows.heads
-            if is_due and isinstance(view := self.get(name), View):
+            if (
+                is_due
+                and name not in self._workspace.absent_names
+                and isinstance(view := self.get(name), View)
+            ):
                 changes += self._define(name, elements_of(view))
         return changes + intern_headers(self.access.rows, self.access.headers)
 

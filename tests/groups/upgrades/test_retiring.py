@@ -267,3 +267,18 @@ def test_argument_is_retired_only_with_its_command() -> None:
         class Fax(Machine, name="fax", version=2):
             @command
             def send(self, to: Annotated[str, Retired(2)] = "") -> None: ...
+
+
+def test_new_field_without_a_default_is_refused() -> None:
+    required = make_dataclass("Entry", [("a", int), ("b", int)])
+    with pytest.raises(ConfigError, match="`b` has no default"):
+        MachineHarness(storing(Narrow, list)).restart(storing(required, list, 2))
+
+
+def test_retired_attribute_with_a_large_default_leaves_no_rows() -> None:
+    class Seats(storing(int, int), version=2):
+        free: Annotated[set[int], Retired(2)] = set(range(5000))
+
+    harness = MachineHarness(Seats)
+    harness.restart(storing(int, int, 3))
+    harness.upgrade()

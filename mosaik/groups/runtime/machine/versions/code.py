@@ -99,7 +99,7 @@ class MachineCode:
         name, defaults = self._name, self._internals.state_defaults(record.version)
         change = describe_changed_type(name, self._types, record.types)
         if self._runner is not None:
-            change = change or self._runner.definition.state.describe_undeclared(name, record)
+            change = change or self._runner.definition.state.describe_misfit(name, record)
         change = change or describe_changed_default(name, defaults, record.defaults)
         return GroupMismatch(change) if change else None
 
