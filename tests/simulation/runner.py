@@ -94,6 +94,7 @@ MIN_MACHINE_COVERAGE: Final = {
     "error: CommandFailed": 5.0,
     "error: TimeLimitExceeded": 0.5,
     "migrations cut short": 0.1,
+    "writes beyond the version": 1.0,
     "migrations failed": 0.1,
     "installs": 1.0,
 }

@@ -17,6 +17,7 @@ from mosaik.groups.runtime.machine.leader.tip import Tip
 from mosaik.groups.runtime.machine.migration_parts import StagedParts
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
 from mosaik.machines.evaluation.runner import Runner
+from mosaik.machines.evaluation.transaction import Workspace
 from mosaik.machines.rows.store import Rows
 from mosaik.primitives.entry import EntryKind
 from tests.planting import edits, skips
@@ -68,7 +69,11 @@ def batch_is_accepted_with_its_first_part(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.TIP, seeds=5)
 def tip_is_built_before_the_log_is_applied(patch: pytest.MonkeyPatch) -> None:
     """Commands run on a state that lacks the last entries."""
-    edits(Evaluator._must_wait, "not _is_next(applier.applied, position)", "False").plant(patch)
+    edits(
+        Evaluator._must_wait,
+        "return not _is_next(",
+        "return bool(self._upgrade or not applier.is_prepared) and not _is_next(",
+    ).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=5)
@@ -85,7 +90,7 @@ def tip_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.TIP, seeds=3)
 def tip_forgets_pending_rows(patch: pytest.MonkeyPatch) -> None:
     """It is forked from the applied state again while some of its entries are in flight."""
-    edits(Tip._refork_if_due, " and applier.applied == self.index", "").plant(patch)
+    edits(Tip._refork_if_due, "has_grown and applier.applied == self.index", "True").plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)
@@ -130,12 +135,6 @@ def query_reads_the_tip(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(VersionGate, "query", query_tip)
 
 
-@machine_bug(Property.LIVENESS, seeds=10)
-def slow_timer_is_not_remembered(patch: pytest.MonkeyPatch) -> None:
-    """A timer whose command blocks deposes one leader after the other."""
-    skips(Tip._remember_slow).plant(patch)
-
-
 @machine_bug(Property.ADMITTED_RUN, seeds=3)
 def timer_is_decided_on_the_applied_state(patch: pytest.MonkeyPatch) -> None:
     """The leader overlooks the entries in flight that have fired, cancelled or replaced a timer."""
@@ -152,6 +151,12 @@ def failed_timer_stays_scheduled(patch: pytest.MonkeyPatch) -> None:
 def event_revision_omits_pending_events(patch: pytest.MonkeyPatch) -> None:
     """A command sees the revision of the applied state."""
     edits(Runner._begin, "draft.event_revision", "self.history.revision").plant(patch)
+
+
+@machine_bug(Property.COMMITTED_RUNS, seeds=3)
+def command_writes_beyond_the_version(patch: pytest.MonkeyPatch) -> None:
+    """A leader with newer code stores an attribute that the version in force lacks."""
+    skips(Workspace.require_in_schema).plant(patch)
 
 
 @machine_bug(Property.COMMITTED_RUNS, seeds=3)

@@ -39,6 +39,8 @@ class Action(StrEnum):
     SELL = "sell"
     REJECT = "reject"
     RAISE = "raise"
+    #: In newer code, writes an attribute that version 2 adds and version 3 retires.
+    DONATE = "donate"
     #: Uses the CPU beyond the time limit.
     SPIN = "spin"
     #: Blocks for longer than an election takes.
@@ -53,6 +55,7 @@ class Contents(NamedTuple):
     archive: tuple[tuple[int, int], ...] = ()
     takings: int = 0
     revision: int = 0
+    donations: int = 0
 
 
 class Run(NamedTuple):
@@ -125,7 +128,7 @@ class ReferenceOffice:
         self._require_seen(entry, run.contents, self._state)
         rows = {(run.token + each) % ARCHIVE_KEYS: run.token for each in range(MIGRATED_ROWS)}
         archive = dict(self._state.archive) | rows
-        self._state = self._state._replace(archive=tuple(sorted(archive.items())))
+        self._state = self._state._replace(archive=tuple(sorted(archive.items())), donations=0)
         self._emit(run.token)
 
     def _follow_command(self, entry: Entry[Any]) -> None:
@@ -175,6 +178,9 @@ class ReferenceOffice:
                 return "CommandFailed", run.token
             case Action.SPIN:
                 return TOO_SLOW
+            case Action.DONATE if run.code_version > 1 and self._version != 2:
+                self._ledger.counts["writes beyond the version"] += 1
+                return "CommandFailed", 0
             case Action.LOOK:
                 pass
             case Action.REFUND:
@@ -182,6 +188,8 @@ class ReferenceOffice:
                 self.timers.pop(str(seat), None)
             case _:
                 self._sell(seat, run)
+                if action == Action.DONATE and self._version == 2:
+                    self._state = self._state._replace(donations=self._state.donations + 1)
                 if later is not None:
                     self.timers[str(seat)] = entry.time_ms + 1 + run.token % 500, later
         return run.token

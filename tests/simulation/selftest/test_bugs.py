@@ -16,6 +16,7 @@ from tests.simulation.bugs.search import (
 )
 from tests.simulation.runner import scenario_for_seed
 from tests.simulation.selftest.test_coordination import COORDINATION_SEEDS
+from tests.simulation.selftest.test_machine import MACHINE_SEEDS
 from tests.simulation.selftest.test_seeds import PARTS, SEEDS
 
 
@@ -30,7 +31,9 @@ def test_planted_bug_is_detected(bug: SimulatedBug) -> None:
 
     # The correct code must pass the same run. Other tests cover the first unmodified scenarios.
     covered = COORDINATION_SEEDS if bug.coordination else PARTS * SEEDS
-    unmodified = scenario_for_seed(seed, coordination=bug.coordination)
+    if bug.machine:
+        covered = MACHINE_SEEDS
+    unmodified = scenario_for_seed(seed, coordination=bug.coordination, machine=bug.machine)
     if scenario(bug, seed) != unmodified or seed >= covered:
         Simulation(seed, scenario(bug, seed)).run()
 
@@ -62,5 +65,9 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.LEASE_LASTS,
         Property.TTL_NEEDS_LEADER,
         Property.WATCH,
+        Property.TIP,
+        Property.ADMITTED_RUN,
+        Property.COMMITTED_RUNS,
+        Property.WHOLE_MIGRATION,
     }
     assert needed <= {which for bug in BUGS for which in bug.detected_by}

@@ -17,6 +17,7 @@ import msgspec
 from mosaik.client import Client
 from mosaik.errors import (
     BatchRejected,
+    ClusterLost,
     GroupTerminated,
     IdempotencyConflict,
     Offline,
@@ -48,6 +49,7 @@ _WEIGHTS: Final = {
     Action.REFUND: 10,
     Action.REJECT: 10,
     Action.RAISE: 10,
+    Action.DONATE: 8,
     Action.SPIN: 1,
     Action.SLEEP: 0.3,
 }
@@ -57,7 +59,7 @@ _TIMEOUTS: Final = (0.5, 2.0, 6.0)
 _FINISH_TIMEOUT: Final = 30.0
 _POLL_SECONDS: Final = 0.25
 #: The errors with which a call may fail while there are faults.
-_UNAVAILABLE: Final = (Offline, OutcomeUnknown, QueryOffline, GroupTerminated)
+_UNAVAILABLE: Final = (Offline, OutcomeUnknown, QueryOffline, GroupTerminated, ClusterLost)
 
 
 class OfficeWorkload:

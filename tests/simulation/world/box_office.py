@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Annotated, Final
 
-from mosaik import Machine, Rejected, Table, command, query
+from mosaik import Machine, Rejected, Retired, Table, command, query
 from mosaik.machines import ApplyContext
 from tests.simulation.checks import MonitoredNode
 from tests.simulation.checks.reference_office import (
@@ -66,6 +66,8 @@ class BoxOffice(Machine, name="box office"):
                 raise Rejected(f"token {token}")
             case Action.RAISE:
                 raise ZeroDivisionError(f"token {token}")
+            case Action.DONATE:
+                self._donate()
             case Action.SPIN:
                 run.block(_SPIN_SECONDS, uses_cpu=True)
             case Action.SLEEP:
@@ -85,11 +87,21 @@ class BoxOffice(Machine, name="box office"):
             delay = (1 + token % 500) / 1000
             self.schedule(BoxOffice.serve(0, seat, later, None), after=delay, key=str(seat))
 
+    def _donate(self) -> None:
+        """Do nothing, as this version has no donations."""
+
     @query
     def contents(self) -> Contents:
         seats = tuple((number, seat.token, seat.sales) for number, seat in self.seats.items())
         archive = tuple(self.archive.items())
-        return Contents(seats, tuple(self.recent), archive, self.takings, self.event_revision)
+        return Contents(
+            seats,
+            tuple(self.recent),
+            archive,
+            self.takings,
+            self.event_revision,
+            getattr(self, "donations", 0),
+        )
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
         self.migrate(1)
@@ -114,11 +126,14 @@ class BoxOffice(Machine, name="box office"):
 
 
 class _SecondOffice(BoxOffice, version=2):
-    pass
+    donations: int = 0
+
+    def _donate(self) -> None:
+        self.donations += 1  # Careless: it does not check the version in force.
 
 
 class _ThirdOffice(_SecondOffice, version=3):
-    pass
+    donations: Annotated[int, Retired(3)] = 0
 
 
 VERSIONS: Final = {1: BoxOffice, 2: _SecondOffice, 3: _ThirdOffice}

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik.consensus import Position
+from mosaik.errors import CodecError
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.executors.columns import Commands
 from mosaik.groups.runtime.machine.host import MachineHost
@@ -74,7 +75,8 @@ class OfficeMonitor:
             (MachineHost, "_on_applied", check_applied),
             (MachineHost, "on_restored", check_restored),
             # Each access to a row reads the simulated clock, and so takes far longer than a real one.
-            (tip, "SLICE", rng.choice((0.02, 0.05))),
+            (tip, "_SLICE_SECONDS", rng.choice((0.02, 0.08))),
+            (tip, "_SLICE_FRACTION", 1.0),
             (tip, "_COPIED_PER_TURN", 8),
             (tip, "_REFORK_BYTES", 2000),
             (evaluator, "MAX_UNAPPLIED_BYTES", rng.choice((300, 1000, 100_000))),
@@ -110,12 +112,13 @@ class OfficeMonitor:
             self._require_equal(Property.TIP, index, state, self._tips.pop(key))
         model = self._context.office(node.cluster_id)
         model.catch_up()
-        self._require_equal(
-            Property.COMMITTED_RUNS,
-            index,
-            host.machine.query(BoxOffice.contents())._asdict(),
-            model.states[index]._asdict(),
-        )
+        try:
+            contents = host.machine.query(BoxOffice.contents())._asdict()
+        except CodecError as error:
+            ledger.fail(Property.COMMITTED_RUNS, f"{node.name} at index {index}: {error}")
+        else:
+            expected = model.states[index]._asdict()
+            self._require_equal(Property.COMMITTED_RUNS, index, contents, expected)
 
     def _require_equal(self, which: Property, index: int, state: _State, expected: _State) -> None:
         for name, value in state.items():

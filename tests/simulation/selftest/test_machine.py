@@ -1,0 +1,37 @@
+"""Scenarios with a `Machine`: the correct code passes them, and they are deterministic."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from dataclasses import replace
+
+import pytest
+
+from tests.simulation import Summary, run_seed
+from tests.simulation.cli import main
+from tests.simulation.runner import MIN_MACHINE_COVERAGE, replay_command, scenario_for_seed
+
+MACHINE_SEEDS = 3
+
+
+@pytest.mark.slow
+def test_correct_code_passes_seeds_with_a_machine() -> None:
+    summary = Summary({}, lambda seed: replay_command(seed, scenario_for_seed(seed, machine=True)))
+    for seed in range(MACHINE_SEEDS):
+        summary.add(run_seed(seed, scenario_for_seed(seed, machine=True)))
+    assert summary.passed, "\n".join(summary.lines())
+    # So few seeds may miss what happens less than once in each.
+    frequent = [name for name, mean in MIN_MACHINE_COVERAGE.items() if mean >= 1]
+    assert [name for name in frequent if not summary.counts[name]] == []
+
+
+@pytest.mark.slow
+def test_replay_command_repeats_a_run_with_a_machine(capsys: pytest.CaptureFixture[str]) -> None:
+    drawn = scenario_for_seed(1, machine=True)
+    scenario = replace(drawn, faults={}, seconds=2.0, min_commands=0, min_faults=0)
+    options = shlex.split(replay_command(1, scenario))[-1].removeprefix("ARGS=")
+    assert main([*shlex.split(options), "--json"]) == 0
+    result = run_seed(1, scenario)
+    assert result.counts["tips compared"]
+    assert json.loads(capsys.readouterr().out)["hash"] == f"{result.hash:08x}"
