@@ -106,7 +106,14 @@ class DeclaredState:
         """Return a short hash of each default, without what a version has retired."""
         classes = self.classes_for(None, drops=version)
         kept = {name: it for name, it in self.attributes.items() if version < retired_of(it.of)}
-        return {name: _fingerprint(each, classes) for name, each in kept.items()}
+        hashes = {name: _fingerprint(it.default, it.where, classes) for name, it in kept.items()}
+        for cls in filter(is_record, classes.declared):
+            name, module = classes.name(cls)
+            for field in fields_of(cls):
+                if 1 < field.since <= version < field.retired:  # Rows leave out its default too.
+                    path = f"{module or name}.{field.name}"
+                    hashes[path] = _fingerprint(field.fixed_default(), path, classes)
+        return hashes
 
     def classes_for(self, schema: RowSchema | None, drops: int) -> Classes:
         """Return the classes that write rows of a schema, without the fields retired by `drops`."""
@@ -155,9 +162,9 @@ class DeclaredState:
         return ""
 
 
-def _fingerprint(attribute: Attribute, classes: Classes) -> str:
+def _fingerprint(default: Any, where: str, classes: Classes) -> str:
     digest = hashlib.sha256()
-    for tokens in Writer(classes).tokens(attribute.default, attribute.where):
+    for tokens in Writer(classes).tokens(default, where):
         # Without the headers, which change when a class is renamed.
         digest.update(pack([it[:1] if isinstance(it, tuple) else it for it in tokens]))
     return digest.hexdigest()[:16]

@@ -55,8 +55,8 @@ from mosaik.machines.values.cells import HEADERS, is_own_cell
 from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.machines.views.access import Access
-from mosaik.primitives.machine_record import MachineRecord
 from mosaik.machines.views.view import add_remedy
+from mosaik.primitives.machine_record import MachineRecord
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
 SNAPSHOT_MARK: Final = b"\0rows1"

@@ -29,7 +29,7 @@ def register_type(
     """
     given: Any = cls
     standard = (*ATOMS, *(shape.cls for shape in STANDARD.values()))
-    if not isclass(given) or issubclass(given, standard):
+    if not isclass(cls) or issubclass(cls, standard):
         raise ConfigError(
             f"register_type takes a class that derives from no standard value or container, not {cls!r}"
         )

@@ -174,7 +174,7 @@ def _json_converter(cls: Any) -> Convert | None:
 
 
 def _from_json(of: type[object], value: Any) -> Any:
-    if not issubclass(class_in(of), Digest):
+    if class_in(of) in CONVERTERS or not issubclass(of, Digest):
         return _from_plain(of, value)
     # Users write an id in hexadecimal digits, and `to_json` writes it in Base64.
     with suppress(TypeError, ValueError):

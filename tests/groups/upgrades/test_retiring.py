@@ -1,7 +1,7 @@
 """Commands, attributes and fields that a version retires, and state that it does not have yet."""
 
 # The classes of each release are built at run time, as if their module had been edited.
-# mypy: disable-error-code="valid-type,name-defined,misc"
+# mypy: disable-error-code="valid-type,name-defined,misc,no-any-return,operator,call-arg,var-annotated"
 # pyright: basic, reportInvalidTypeForm=false
 
 import asyncio
@@ -282,3 +282,9 @@ def test_retired_attribute_with_a_large_default_leaves_no_rows() -> None:
     harness = MachineHarness(Seats)
     harness.restart(storing(int, int, 3))
     harness.upgrade()
+
+
+def test_changed_default_of_a_field_that_rows_leave_out_is_refused() -> None:
+    old, new = (make_dataclass("Entry", [("a", Annotated[int, Since(2)], it)]) for it in (0, 1))
+    with pytest.raises(ConfigError, match=r"default of Store\.Entry\.a"):
+        MachineHarness(storing(old, list, 2)).restart(storing(new, list, 2))
