@@ -209,8 +209,7 @@ class SessionTable:
     def admit(self, header: SessionHeader, index: int, time_ms: int) -> object:
         """Return the outcome of a session's entry, or None if its command must be applied.
 
-        After None, the rest of its group must be applied too, and `record` must follow. Asking
-        again before that changes nothing.
+        After None, the rest of its group must be applied too, and `record` must follow.
         """
         if header.caller and (refusal := self.access.refusal(header.caller)) is not None:
             return refusal

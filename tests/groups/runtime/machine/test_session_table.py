@@ -196,6 +196,14 @@ def test_table_does_not_depend_on_how_entries_are_grouped(
     assert len(singly.machine.sizes) > 10
 
 
+def test_table_is_not_ahead_of_the_applied_entries_after_a_duplicate(replica: Replica) -> None:
+    replica.send(1, 1)
+    payloads, times_ms = SessionId(1, 0).wrap(1, 1, [encode(Notes.add(1))] * 2), [10, 20]
+    results = replica._executor.apply(Commands(2, 1, payloads, [0, 0], times_ms), 1, float("inf"))
+    [session] = [row for row in replica.table.export() if isinstance(row, Session)]
+    assert session.last_used == times_ms[len(results) - 1]
+
+
 @pytest.mark.parametrize("key", [b"", bytes(24)])
 def test_header_round_trips_and_an_invalid_one_is_refused(key: bytes) -> None:
     header = SessionHeader(SessionOp.COMMAND, 7, 5, 2, 3, key)

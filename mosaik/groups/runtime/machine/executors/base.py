@@ -65,7 +65,7 @@ class Executor(ABC):
         return time.perf_counter() > until
 
     def _apply_in_session(self, entries: Commands, until: float) -> list[Any]:
-        """Apply a group of `group_by_session`, or skip the entries that the session table decides."""
+        """Apply a group of `group_by_session`, but skip the entries that the session table decides."""
         sessions, skipped = self._sessions, list[Any]()
         for index, payload in enumerate(entries.payloads, entries.first):
             try:
@@ -81,8 +81,8 @@ class Executor(ABC):
                 return skipped
         else:
             return skipped
-        if skipped:
-            return skipped  # The next chunk starts with the command that must be applied.
+        if skipped:  # Go on, because admitting the next entry has already changed the table.
+            entries = entries.part(len(skipped), len(entries.payloads))
         commands = commands_in_group(entries.payloads) if len(entries.payloads) > 1 else [command]
         self._header = header
         encoded: dict[int, bytes] = {}
@@ -90,7 +90,7 @@ class Executor(ABC):
         if not isinstance(results[0], VersionNotInForce):  # That uses up no sequence number or key.
             time_ms = entries.times_ms[len(results) - 1]
             sessions.record(header, index, time_ms, results, encoded)
-        return results
+        return skipped + results
 
     @abstractmethod
     def _apply_commands(
