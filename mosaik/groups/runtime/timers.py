@@ -7,6 +7,7 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.machines.declarations.methods import name_in
 from mosaik.machines.declarations.schedule import CancelTimer, check_timer_key
 from mosaik.machines.evaluation.runner import Runner
 from mosaik.machines.state_machine import internals_of
@@ -43,7 +44,7 @@ async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
     while not running.host.applier.is_readable:  # A restore may have begun since.
         await running.requests.catch_up()
     return [
-        TimerReport(key=each.key, due_ms=each.due_ms, command=each.command_name)
+        TimerReport(key=each.key, due_ms=each.due_ms, command=name_in(each.command))
         for each in islice(runner.timers(), limit)
     ]
 

@@ -65,20 +65,12 @@ class CancelTimer(
 TIMER_COMMANDS: Final = (FireTimer, CancelTimer)
 
 
-class _Named(msgspec.Struct):
-    name: str = msgspec.field(name=NAME_FIELD)
-
-
 class Timer(NamedTuple):
     """An encoded command, and the log time from which it may run."""
 
     due_ms: int
     key: str
     command: bytes
-
-    @property
-    def command_name(self) -> str:
-        return msgspec.msgpack.decode(self.command, type=_Named).name
 
 
 def check_timer_key(key: object) -> str:
