@@ -143,6 +143,7 @@ class _Arguments(Changes, total=False):
     leadership: LeadershipPreference | None
     auto_upgrade: bool
     allow_unserved_logs: bool
+    safe_mode: bool
 
 
 @dataclass(frozen=True, init=False, slots=True)
@@ -192,6 +193,9 @@ class ConsensusConfig:
             with commands, and the same key or machine, whose group it has not joined. Set it if the
             application joins its groups on demand. A changed key then starts an empty group.
             Default: False.
+        safe_mode: Whether this node, as the leader, fires no timer of a `Machine` and refuses upgrades.
+            Set it on every node if a timer or ``migrate`` kills or hangs the process. It implies
+            ``auto_upgrade=False``. Commands, queries and leases work as usual. Default: False.
 
     Raises:
         ConfigError: A name is unknown, a value is out of range, or two values contradict each other.
@@ -217,6 +221,7 @@ class ConsensusConfig:
     leadership: LeadershipPreference = _parameter(None, _preference)  # noqa: RUF009 - a field
     auto_upgrade: bool = _parameter(True, _flag)
     allow_unserved_logs: bool = _parameter(False, _flag)
+    safe_mode: bool = _parameter(False, _flag)
 
     def __init__(self, **arguments: Unpack[_Arguments]) -> None:
         known = {each.name: each for each in fields(self)}
@@ -454,6 +459,10 @@ class ConsensusConfigBuilder:
     def with_allow_unserved_logs(self, value: bool) -> Self:
         """Set whether this node bootstraps beside a related log whose group it has not joined."""
         return self._with(allow_unserved_logs=value)
+
+    def with_safe_mode(self, value: bool) -> Self:
+        """Set whether this node, as the leader, holds the timers of a `Machine` and refuses upgrades."""
+        return self._with(safe_mode=value)
 
     def _with(self, **changes: Unpack[_Arguments]) -> Self:
         settings = {**dict(self._settings), **changes}

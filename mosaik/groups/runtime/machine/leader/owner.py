@@ -73,6 +73,8 @@ class MachineLeader:
                 port.turns.request()
             else:
                 port.turns.request_by(deadline)
+        if port.config.consensus.safe_mode:
+            return
         if self._applier.is_readable and (timer := self._runner.next_timer()) is not None:
             now = self._loop.time()
             self._alarm.poll(timer, now, port.core.log_time(now))
@@ -86,7 +88,8 @@ class MachineLeader:
         if (now := self._loop.time()) >= self._interval_end:
             self._interval_end = now + _REPORT_INTERVAL
             self._reported.clear()
-        if (kind := (type(command), type(error))) in self._reported:
+        kind: tuple[type, type] = (type(command), type(error))
+        if kind in self._reported:
             return
         self._reported.add(kind)
         message = f"command {index} ({name_of(kind[0])}) failed with {type(error).__name__}"
