@@ -13,11 +13,16 @@ from mosaik.storage.url import StorageURL
 from mosaik.transport.identity import KEY_NAME, read_key_file
 
 
-def node_store_url(url: str, data_dir: Path | None, peer: bytes | None = None) -> str:
+def node_store_url(
+    url: str, data_dir: Path | None, peer: bytes | None = None, *, discards: bool = False
+) -> str:
     """Add the name of the node's store to a server's URL that has none. The result keeps the password.
 
     Without ``peer``, the name comes from the manifest. A store that the node has not used yet, or has
     moved away from, is not recorded there, and has the default name for the node's key.
+
+    A tool that ``discards`` data gets only the default name. That is what the URL means in a node's
+    configuration, so the operator may intend a store that the node has moved away from.
     """
     parsed = normal_url(url)
     backend = parsed.scheme.rpartition("+")[2]
@@ -26,6 +31,11 @@ def node_store_url(url: str, data_dir: Path | None, peer: bytes | None = None) -
     name = parsed.query.get("store") or (short(peer) if peer else "")
     if not name and data_dir is not None:
         name = _recorded_name(backend, parsed, data_dir) or _default_name(data_dir)
+        if discards and name != _default_name(data_dir):
+            raise ConfigError(
+                f"{parsed} names no store, and the node in {data_dir} now uses the store {name!r}; "
+                "name the one to discard with ?store=NAME. The table mosaik_stores lists the names"
+            )
     query = {**parsed.query, "store": name} if name else parsed.query
     return msgspec.structs.replace(parsed, query=query).text(password=True)
 

@@ -65,7 +65,7 @@ def plan_reset(
     """
     if url is None and data_dir is None:
         raise ConfigError("pass the store's URL or, if the store is gone, only --data-dir")
-    url = url and node_store_url(url, data_dir)
+    url = url and node_store_url(url, data_dir, discards=True)
     manifest = Manifest(data_dir.absolute()) if data_dir is not None else None
     entries = manifest.entries() if manifest is not None else []
     files = partial(SnapshotFiles, url, data_dir, snapshots) if url is not None else None

@@ -135,6 +135,22 @@ async def test_tools_find_the_store_through_the_data_directory(
     assert "new store id" in run("reset", base, "--yes")
 
 
+@pytest.mark.slow
+async def test_reset_of_the_former_url_spares_the_store_in_use(
+    fresh: ServerUnderTest, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node = tmp_path / "node"
+    moved = fresh.url(tmp_path)
+    async with running(node, storage=fresh.base):
+        pass
+    assert main(["log", "copy", fresh.base, moved, "--data-dir", str(node)]) == 0
+    async with running(node, storage=moved) as group:
+        await group.execute(ONE)
+    assert main(["log", "reset", fresh.base, "--yes", "--data-dir", str(node)]) != 0
+    assert "name the one to discard" in capsys.readouterr().err
+    assert main(["log", "reset", moved, "--yes", "--data-dir", str(node)]) == 0
+
+
 def start(name: str) -> PrivateServer:
     try:
         return start_private_server(KINDS[name])
