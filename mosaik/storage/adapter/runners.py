@@ -5,12 +5,18 @@ still exit.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from queue import SimpleQueue
 from threading import Thread
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+_logger = logging.getLogger(__name__)
+
+#: Seconds that a closed store's remaining tasks have to end, once they are cancelled.
+_CANCEL_TIMEOUT: Final = 5.0
 
 
 class Call(NamedTuple):
@@ -60,9 +66,16 @@ class LoopRunner:
         asyncio.run_coroutine_threadsafe(self._await(call), self._loop)
 
     def stop(self) -> None:
-        if not self._stopped.done():
-            self._loop.call_soon_threadsafe(self._stopped.set_result, None)
-        self._thread.join()
+        if self._stopped.done():
+            return
+        self._loop.call_soon_threadsafe(self._stopped.set_result, None)
+        self._thread.join(_CANCEL_TIMEOUT)
+        if self._thread.is_alive():
+            _logger.warning(
+                "%s: a task still runs after close(), although it was cancelled; end the store's "
+                "tasks in close(), and let CancelledError propagate",
+                self._thread.name,
+            )
 
     async def _await(self, call: Call) -> None:
         try:

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -76,6 +77,26 @@ def test_task_runs_between_calls_and_is_cancelled_at_the_end(journal: AsyncJourn
         assert started.wait(30)
     assert task.cancelled()
     assert journal.loop.is_closed()
+
+
+def test_close_returns_although_a_task_ignores_its_cancellation(
+    journal: AsyncJournal, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("mosaik.storage.adapter.runners._CANCEL_TIMEOUT", 0.05)
+    released = asyncio.Event()
+    threads: list[threading.Thread] = []
+
+    async def keep_alive() -> None:
+        threads.append(threading.current_thread())
+        while not released.is_set():
+            with suppress(asyncio.CancelledError):
+                await released.wait()
+
+    with open_storage(journal, peer=PEER):
+        asyncio.run_coroutine_threadsafe(keep_alive(), journal.loop)
+    journal.loop.call_soon_threadsafe(released.set)
+    threads[0].join()
+    assert "AsyncJournal: a task still runs after close()" in caplog.text
 
 
 def test_loop_outlives_a_callback_that_ends_it(journal: AsyncJournal) -> None:
