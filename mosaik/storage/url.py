@@ -82,8 +82,8 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         path: The absolute path, percent-decoded. Empty if the URL has none.
         user: The user name for a server, or empty.
         password: The password for a server, or empty.
-        host: The server's host, or empty for a local store. Several hosts are kept as they were
-            written, with their ports: ``a:5432,b:5433``.
+        host: The server's host, or empty for a local store. Several hosts are kept together,
+            with their ports: ``a:5432,b:5433``.
         port: The server's port, or 0.
         query: The options by name, as text.
     """
@@ -125,7 +125,8 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
             )
         hosts = ""
         if listed := _HOST_LIST.fullmatch(rest):  # urlsplit knows only one host.
-            hosts = listed[2]
+            # As in urlsplit, case matters only after a "%": in a socket's path or an IPv6 zone.
+            hosts = re.sub(r"(^|,)[^%,]*", lambda name: name[0].lower(), listed[2])
             rest = f"{listed[1] or ''}hosts{listed[3] or ''}"
             if not all(map(HOST_AND_PORT.fullmatch, hosts.split(","))):
                 raise _malformed(name, text)

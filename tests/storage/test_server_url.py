@@ -21,6 +21,7 @@ from tests.storage.support import PEER
         ("switched+postgresql+psycopg://h/d", "switched+postgresql://h/d"),
         ("postgres://?host=h&port=1&user=u&password=p&dbname=d", "postgresql://u:p@h:1/d"),
         ("postgres://u@/d?host=a:1&host=b:2", "postgresql://u@a:1,b:2/d"),
+        ("postgres://DB1,%2FSql,DB2/d", "postgresql://db1,%2FSql,db2/d"),
         ("postgres:///d?host=a,::1&port=1,2", "postgresql://a:1,[::1]:2/d"),
         ("postgres://:1/d?host=/Sql/a:b:c", "postgresql://%2FSql%2Fa%3Ab%3Ac:1/d"),
         ("mysql+mysqldb://h/d?unix_socket=/s", "mariadb://h/d?socket=/s"),
