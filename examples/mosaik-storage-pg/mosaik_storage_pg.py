@@ -6,7 +6,7 @@ from typing import Any
 import psycopg
 from psycopg.sql import SQL, Identifier
 
-from mosaik.errors import StorageLocked, StorageUnavailable
+from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.storage import Batch, Storage
 
 STATE = -1  # the row of the state record
@@ -23,6 +23,8 @@ class PgStore(Storage[Any]):
     durable = True
 
     def __init__(self, url: str, name: str) -> None:
+        if "://" not in url:  # Without a host, this is only the URL's path.
+            raise ConfigError("name the host, as in pg://app@localhost/app?name=raft")
         self.url = "postgresql://" + url.partition("://")[2]
         self.name = name
         self.table = Identifier(name)
