@@ -2,7 +2,8 @@
 
 # The classes of each release are built at run time, as if their module had been edited.
 # mypy: disable-error-code="valid-type,name-defined,misc,no-any-return,operator,call-arg,var-annotated"
-# pyright: basic, reportInvalidTypeForm=false
+# pyright: basic, reportInvalidTypeForm=false, reportOperatorIssue=false, reportCallIssue=false
+# pyright: reportGeneralTypeIssues=false
 
 import asyncio
 import enum
