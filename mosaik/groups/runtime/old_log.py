@@ -45,13 +45,13 @@ def is_old(hard_state: HardState) -> bool:
     return hard_state.log_format < LOG_FORMAT and hard_state.bootstrapped > 0
 
 
-async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive | None) -> bool:
-    """Prune the obsolete entries, or raise `StorageMismatch`. Return True if the snapshot is outdated."""
+async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive | None) -> None:
+    """Prune the obsolete entries, or raise `StorageMismatch`."""
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
     has_effects = internals_of(host.machine).runner is not None
     covered, last = index_of(snapshot), recovered.last_id.index
     if index := await _find_obsolete(opened, covered + 1, last, has_effects=has_effects):
-        what = "ran the code of a Machine" if has_effects else "voids a failed command"
+        what = "depends on the code of a Machine" if has_effects else "voids a failed command"
         raise StorageMismatch(
             f"this log was written by mosaik 0.9. Its entry {index} {what}, which this release cannot "
             "replay, and no snapshot covers it. The log was not changed. Start the group with 0.9, "
@@ -59,13 +59,12 @@ async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive |
             f"already runs this release, run `mosaik log reset` on this node instead. {_GUIDE}"
         )
     if snapshot is None:
-        return False
+        return
     first, end = recovered.last_pruned.index + 1, min(covered, last)
     if has_effects or await _find_obsolete(opened, first, end, has_effects=False):
         await _require_restorable(host, archive, snapshot)
         if first <= end:
             await opened.prune(end)
-    return has_effects
 
 
 async def _find_obsolete(opened: OpenedLog, first: int, last: int, *, has_effects: bool) -> int:
@@ -107,10 +106,11 @@ async def _require_restorable(
     """Try the snapshot, which is about to become the only copy of the state."""
     if archive is None:
         raise StorageMismatch(f"this log of mosaik 0.9 needs its snapshot, but {NO_STORE}")
-    host.suspend()  # The group restores the machine again once it runs.
     try:
         await archive.verify(snapshot)
-        await contents.restore(host.machine, archive, snapshot, host.applier.isolation)
+        if internals_of(host.machine).runner is not None:  # The conversion may fail.
+            host.suspend()  # The group restores the machine again once it runs.
+            await contents.restore(host.machine, archive, snapshot, host.applier.isolation)
     except (ApplyError, InvalidSnapshot, SnapshotUnavailable) as error:
         reason = error.__cause__ if isinstance(error, ApplyError) else error
         raise StorageMismatch(
