@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from inspect import isclass
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.values.shapes import ATOMS, STANDARD, shape_of
@@ -27,13 +27,13 @@ def register_type(
     Raises:
         ConfigError: `cls` is no class, is supported already, or derives from a standard type.
     """
-    given: Any = cls
+    given = cast("object", cls)
     standard = (*ATOMS, *(shape.cls for shape in STANDARD.values()))
-    if not isclass(cls) or issubclass(cls, standard):
+    if not isclass(given) or issubclass(cls, standard):
         raise ConfigError(
             f"register_type takes a class that derives from no standard value or container, not {cls!r}"
         )
-    if cls not in CONVERTERS and shape_of(given) is not None:
+    if cls not in CONVERTERS and shape_of(cast("Any", cls)) is not None:
         raise ConfigError(f"{cls.__name__} is supported already; do not register it")
 
     def encode_checked(value: T) -> bytes:
