@@ -37,6 +37,7 @@ longer because the cause may be just a slow disk.
 
 Batches arrive one after another, so the timeout of a batch starts at the reply to the previous one.
 It is extended while a large message is in transit, because replies queue behind that message.
+It restarts while that leader commits the commands of other members, which may be ahead in its queue.
 """
 
 from collections import deque
@@ -205,6 +206,8 @@ class InFlight:
         if not self._sent:
             # This node is catching up, and the log will decide the accepted batches.
             self._stale_since = inf
+        elif term == self._recipient.term and not self._accepted:
+            self._awaited_token = 0
         if term > self._recipient.term:
             self._fail_superseded(term)
         else:

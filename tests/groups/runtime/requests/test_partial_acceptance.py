@@ -53,3 +53,15 @@ async def test_each_part_restarts_the_timeout_of_the_rest() -> None:
         harness.apply(index, 1)
         harness.send(A1, now=1.5 * index)
     assert list(outcome(batch).results) == ["r1", "r2", "r3"]
+
+
+async def test_batch_waits_for_as_long_as_its_leader_commits_the_commands_of_others() -> None:
+    harness = PipelineHarness()
+    batch = harness.submit("a", feed=True)
+    harness.send()
+    for index in 1, 2, 3:
+        harness.apply(index, 1)
+        harness.send(A1, now=1.5 * index)
+    assert not batch.done()
+    harness.send(A1, now=7)
+    assert outcome(batch) is OutcomeUnknown

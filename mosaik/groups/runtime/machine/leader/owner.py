@@ -20,6 +20,10 @@ log = logging.getLogger("mosaik.groups")
 
 #: Seconds between two reports of one kind of failure. A traceback costs as much as dozens of commands.
 _REPORT_INTERVAL: Final = 1.0
+#: A slice of more seconds is followed by a pause. A commit or a query needs several iterations of the event
+#: loop, and would time out if each of them ran a slow command.
+_LONG_SLICE: Final = 0.1
+_PAUSE: Final = 0.02
 
 
 class MachineLeader:
@@ -40,13 +44,14 @@ class MachineLeader:
         self._alarm = Alarm(runner, port.turns, propose)
         self.evaluator: Final = Evaluator(machine, runner, applier, self._spawn, self._on_failed)
         self._resigned_term = 0
+        self._paused_until = -inf
         #: The classes of the commands and exceptions that were reported in the current interval.
         self._reported: set[tuple[type, type]] = set()
         self._interval_end = -inf
 
     def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
         """Return the first input for the core's step with these clocks, if there is one."""
-        if not self.evaluator.has_work:
+        if not self.evaluator.has_work or now < self._paused_until:
             return None
         if self._applier.is_suspended:
             self._resign_for_ready_member(core.view.term)
@@ -54,6 +59,8 @@ class MachineLeader:
         proposal = self.evaluator.step(position, now, self._port.settings)
         if proposal is None:
             return None
+        if (end := self._loop.time()) > now + _LONG_SLICE:
+            self._paused_until = end + _PAUSE
         token = self._port.expect(partial(_send_replies, proposal))
         return Submit(token, proposal.payloads, proposal.kind, proposal.is_forwarded, position)
 
@@ -69,7 +76,8 @@ class MachineLeader:
         if port.core is None or not port.core.view.is_leader:
             return
         if self.evaluator.has_work:
-            if (deadline := self.evaluator.deadline) == -inf:
+            deadline = max(self.evaluator.deadline, self._paused_until)
+            if deadline <= self._loop.time():
                 port.turns.request()
             else:
                 port.turns.request_by(deadline)
