@@ -103,6 +103,8 @@ class Runner:
         self.rows = Rows()
         self.history: Final = EventHistory()
         self.current: Final = _Current()
+        #: Lets any thread fork the applied rows between two entries.
+        self._changing: Final = threading.RLock()
         #: None until the machine has joined.
         self.query_context: Callable[[], ApplyContext] | None = None
         self._query_budget: Callable[[], Budget] = Budget
@@ -135,10 +137,12 @@ class Runner:
         return self._plain[name]
 
     def peek(self, name: str) -> Any:
-        """Return the value of an attribute outside any command, for reading only."""
+        """Return the value of an attribute outside any command, for reading only. Safe in any thread."""
         if name in self._plain:
             return self._plain[name]
-        transaction = self._open(self.rows, _no_limit, is_query=True)
+        with self._changing:
+            rows = self.rows.fork()
+        transaction = self._open(rows, _no_limit, is_query=True)
         try:
             return copy_value(transaction.get(name))
         finally:
@@ -208,6 +212,8 @@ class Runner:
         except KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the command
+            if isinstance(error, TimeLimitExceeded):
+                error.args = (text_of(error) + transaction.describe_large_row(),)
             effects = Effects(Status.FAILED, self.results.encode(_failure(error)), fired)
             return Evaluated(effects, encode_effects(effects), error)
         finally:
@@ -282,7 +288,8 @@ class Runner:
         if self._plain:
             self.rows = self._visible_rows()
             self._plain.clear()
-        self.rows.apply(effects.changes)
+        with self._changing:
+            self.rows.apply(effects.changes)
         for key, value in effects.events:
             self.history.append(key, value)
 
@@ -384,7 +391,8 @@ class Runner:
         self.discard_staged()
         self._plain.clear()
         self.history.clear()
-        old, self.rows = self.rows, Rows()
+        with self._changing:
+            old, self.rows = self.rows, Rows()
         old.clear()
 
     def snapshot(self) -> Iterator[bytes]:

@@ -20,6 +20,7 @@ import logging
 from collections import Counter, OrderedDict, defaultdict, deque
 from typing import Any, Final
 
+from mosaik.errors import CodecError
 from mosaik.machines.context import ApplyContext
 from mosaik.machines.declarations.schedule import TimerChanges
 from mosaik.machines.declarations.state import Attribute, DeclaredState
@@ -112,6 +113,7 @@ class Transaction:
     """One run of the application's code on some rows. A query gets its `context` when it asks."""
 
     __slots__ = (
+        "_copied",
         "_loaded",
         "_opened",
         "_values",
@@ -135,6 +137,8 @@ class Transaction:
         #: The cell from which each attribute in one row was decoded.
         self._loaded: dict[str, Cell] = {}
         self._opened: list[Elements] = []
+        #: A container that its assignment replaced by a sorted copy, and what it held then.
+        self._copied: dict[str, tuple[Any, Any]] = {}
 
     def get(self, name: str) -> Any:
         if name in self._values:
@@ -151,6 +155,17 @@ class Transaction:
             del self._loaded[name]
         is_kept = isinstance(value, View) and attribute.has_rows(value.__class__)
         self._values[name] = value if is_kept else attribute.stored(value)
+        if self._values[name] is not value and type(value) in (set, dict):
+            self._copied[name] = value, value.copy()
+
+    def _require_no_lost_write(self) -> None:
+        for name, (original, assigned) in self._copied.items():
+            if original != assigned:
+                raise CodecError(
+                    f"a {type(original).__name__} was modified after its assignment to "
+                    f"{self._workspace.attributes[name].where}, which holds a sorted copy. Assign "
+                    "it last, or modify the attribute"
+                )
 
     def _load(self, name: str, attribute: Attribute) -> Any:
         access, where = self.access, attribute.where
@@ -186,6 +201,7 @@ class Transaction:
 
     def changes(self) -> list[Change]:
         """Return what the code did to the rows. Raise `CodecError` if a value cannot be saved."""
+        self._require_no_lost_write()
         access = self.access
         moves: dict[str, str] = {}
         changes: list[Change] = []
@@ -222,6 +238,17 @@ class Transaction:
             if is_due and isinstance(view := self.get(name), View):
                 changes += self._define(name, elements_of(view))
         return changes + intern_headers(self.access.rows, self.access.headers)
+
+    def describe_large_row(self) -> str:
+        """Return a remark on the largest attribute that was read as one row, if that is large."""
+        sizes = ((len(cell), name) for name, cell in self._loaded.items() if type(cell) is bytes)
+        size, name = max(sizes, default=(0, ""))
+        if size <= _LARGE_ROW:
+            return ""
+        return (
+            f". {self._workspace.attributes[name].where} is one row of {size >> 10} KiB, which each "
+            "use reads whole. Move it to a deque or a Table in migrate(), which has no time limit"
+        )
 
     def modified(self) -> list[str]:
         """Return the attributes whose values a query modified. Reading a `defaultdict` may do that."""

@@ -18,7 +18,7 @@ from mosaik.machines.values.cells import is_own_cell
 from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
 from mosaik.machines.values.table import Table
 from mosaik.machines.views.elements import ITEMS, KEYS, VALUES
-from mosaik.machines.views.view import View, on_copy, real, reflected
+from mosaik.machines.views.view import View, calling_frame, on_copy, real, reflected
 
 _MISSING: Final[Any] = object()
 
@@ -184,6 +184,12 @@ class DictView(_MappingView):
         if cell is not key:
             cell = join_key((cell, elements.access.encode(key, f"{elements.where}[key]")))
         elements.put(elements.beyond(-1), cell, value)
+
+    def __str__(self) -> str:
+        # `json.dumps(view, default=str)` would write one string, where a dict gives an object.
+        if calling_frame().f_globals.get("__name__") == "json.encoder":
+            raise TypeError("a DictView is not JSON serializable")
+        return repr(self)
 
     def fromkeys(self, *arguments: Any) -> Any:
         return self._elements.empty.fromkeys(*arguments)

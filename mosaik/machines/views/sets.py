@@ -107,17 +107,13 @@ class SetView(View):
     def __and__(self, other: Any) -> Any:
         return self.intersection(other) if _is_set(other) else self.copy() & other
 
-    def __rand__(self, other: Any) -> Any:
-        return other & self.intersection(other)
-
-    def __rsub__(self, other: Any) -> Any:
-        return other - self.intersection(other)
-
     __le__ = on_copy(operator.le)
     __lt__ = on_copy(operator.lt)
     __or__ = on_copy(operator.or_)
     __sub__ = on_copy(operator.sub)
     __xor__ = on_copy(operator.xor)
+    __rand__ = reflected(operator.and_, intersection)
+    __rsub__ = reflected(operator.sub, intersection)
     __ror__ = reflected(operator.or_)
     __rxor__ = reflected(operator.xor)
     __ior__ = _in_place(update)

@@ -7,9 +7,13 @@ real `__class__`, so `isinstance` holds, and it is copied, saved and returned as
 An operation that reads every element anyway runs on a real copy, which makes its answer Python's own.
 """
 
+import dis
+import operator
 import re
+import sys
 from collections.abc import Callable
 from reprlib import recursive_repr
+from types import FrameType
 from typing import Any, ClassVar, Final
 
 from mosaik.machines.calls import text_of
@@ -18,6 +22,13 @@ from mosaik.machines.views.elements import Elements
 
 #: How code in C complains of a view. `json` names its `__class__`, and others its type.
 _COMPLAINT: Final = re.compile(r"(Dict|Counter|Set|Deque)View\b|([dD]ict|Counter) is not JSON")
+#: The function for the bytecode instruction of each augmented assignment.
+_AUGMENTED: Final[dict[bytes, Callable[[Any, Any], Any]]] = {
+    bytes([each.opcode, each.arg or 0]): getattr(operator, name)
+    for sign, name in {"+": "iadd", "-": "isub", "&": "iand", "|": "ior", "^": "ixor"}.items()
+    for each in dis.get_instructions(compile(f"a {sign}= b", "", "exec"))
+    if each.opname == "BINARY_OP"
+}
 
 
 def add_remedy(error: Exception) -> None:
@@ -40,9 +51,27 @@ def on_copy(operation: Callable[[Any, Any], Any]) -> Any:
     return method
 
 
-def reflected(operation: Callable[[Any, Any], Any]) -> Any:
-    """Do `on_copy` for a view that is the right operand."""
-    return on_copy(lambda own, other: operation(other, own))
+def reflected(
+    operation: Callable[[Any, Any], Any],
+    operand: Callable[[Any, Any], Any] = lambda view, _: view.copy(),
+) -> Any:
+    """Do `on_copy` for a view on the right. `operand` returns what matters of it to the left side.
+
+    Python also calls this method for `members -= view`, which must modify `members`, because a row may
+    hold that set. Only the caller's instruction tells it from `members - view`.
+    """
+
+    def method(self: Any, other: Any) -> Any:
+        frame = calling_frame()
+        instruction = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
+        return _AUGMENTED.get(instruction, operation)(real(other), operand(self, other))
+
+    return method
+
+
+def calling_frame() -> FrameType:
+    """Return the frame that called the current function."""
+    return sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
 
 
 class View:

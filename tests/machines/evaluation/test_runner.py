@@ -255,3 +255,27 @@ def test_decoded_values_are_cached_within_a_limit(monkeypatch: pytest.MonkeyPatc
     assert replicas.read(lambda it: it.b[0]) is first
     assert replicas.read(lambda it: it.b)[99] == Price(99)
     assert replicas.read(lambda it: it.b[0]) is not first
+
+
+def test_attribute_that_a_thread_reads_during_a_command_is_one_state(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replicas = filled()
+    decode = Access.decode
+
+    def apply_meanwhile(*arguments: Any) -> Any:
+        if (value := decode(*arguments)) == [0]:
+            monkeypatch.undo()
+            replicas.changes("del self.a[300]")
+        return value
+
+    monkeypatch.setattr(Access, "decode", apply_meanwhile)
+    assert replicas.machine.a == {key: [key] for key in range(600)}
+    assert len(replicas.machine.a) == 599
+
+
+def test_command_beyond_its_time_names_the_large_list_that_it_read() -> None:
+    replicas = filled()
+    replicas.changes("self.c = ['x' * 1024] * 100")
+    done = replicas.run(lambda self: self.c and replicas.budget.exhaust())
+    assert "It.c is one row of 100 KiB" in str(failure(replicas, done))
