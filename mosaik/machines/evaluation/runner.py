@@ -37,6 +37,7 @@ from mosaik.machines.context import ApplyContext
 from mosaik.machines.declarations.definition import Definition
 from mosaik.machines.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.declarations.schedule import (
+    CancelTimer,
     FireTimer,
     Timer,
     TimerChanges,
@@ -47,6 +48,7 @@ from mosaik.machines.declarations.schedule import (
 from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.evaluation.effects import Effects, Status, decode_effects, encode_effects
 from mosaik.machines.evaluation.parts import split_effects
+from mosaik.machines.evaluation.retirement import remove_retired, require_no_retired_timer
 from mosaik.machines.evaluation.transaction import Transaction, Workspace
 from mosaik.machines.events import EventHistory
 from mosaik.machines.rows.store import DEFINE, DROP, VALUE, Change, Rows
@@ -55,6 +57,7 @@ from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.machines.views.access import Access
 from mosaik.machines.views.view import add_remedy
+from mosaik.primitives.machine_record import MachineRecord
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
 SNAPSHOT_MARK: Final = b"\0rows1"
@@ -75,6 +78,13 @@ class Draft:
 
     def timer(self, key: str) -> Timer | None:
         return find_timer(self.rows, key)
+
+    def remove_timer(self, key: str) -> list[Change]:
+        """Remove a timer if it exists, and return the changes."""
+        removal = TimerChanges(self.rows)
+        removal.stage(key, None)
+        self.rows.apply(changes := removal.changes())
+        return changes
 
 
 class Evaluated(NamedTuple):
@@ -100,6 +110,8 @@ class Runner:
         self._machine: Final = machine
         self.definition: Final = definition
         self._workspace: Final = Workspace(definition.state)
+        #: The workspace of commands, which has the schema of the version in force.
+        self._in_force = self._workspace
         self.rows = Rows()
         self.history: Final = EventHistory()
         self.current: Final = _Current()
@@ -124,6 +136,11 @@ class Runner:
         """From now on, only effects change the state. The arguments are called for queries."""
         self.query_context, self._query_budget = context, budget
         self._plain.clear()
+
+    def enforce(self, record: MachineRecord) -> None:
+        """Let commands write only what the version of a record has."""
+        state = self.definition.state
+        self._in_force = Workspace(state, state.schema_of(record))
 
     # -- attributes ---------------------------------------------------------------------------------
 
@@ -176,8 +193,11 @@ class Runner:
     def _open(self, rows: Rows, check: Callable[[], None], *, is_query: bool) -> Transaction:
         return Transaction(self._workspace, Access(rows, self._workspace.codec, check, is_query))
 
-    def _begin(self, draft: Draft, context: ApplyContext, budget: Budget) -> Transaction:
-        transaction = self._open(draft.rows, budget.check, is_query=False)
+    def _begin(
+        self, draft: Draft, context: ApplyContext, budget: Budget, workspace: Workspace
+    ) -> Transaction:
+        access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
+        transaction = Transaction(workspace, access)
         transaction.context = context
         transaction.revision = draft.event_revision
         self.current.transaction = transaction
@@ -198,12 +218,14 @@ class Runner:
             if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
                 effects = Effects(Status.SUCCEEDED, None)
                 return Evaluated(effects, encode_effects(effects), None)
-            removal = TimerChanges(draft.rows)
-            removal.stage(timer.key, None)
-            draft.rows.apply(fired := removal.changes())
-        transaction = self._begin(draft, context, budget)
+            fired = draft.remove_timer(timer.key)
+        elif type(command) is CancelTimer:
+            removal = draft.remove_timer(command.key)
+            effects = Effects(Status.SUCCEEDED, bool(removal), removal)
+            return Evaluated(effects, encode_effects(effects), None)
+        transaction = self._begin(draft, context, budget, self._in_force)
         try:
-            effects = self._evaluate(transaction, command, timer)
+            effects = self._evaluate(transaction, command, timer, context.version)
             changes = effects.changes
             effects.changes = fired + changes
             if len(encoded := encode_effects(effects)) > room:
@@ -223,7 +245,9 @@ class Runner:
         draft.event_revision += len(effects.events)
         return Evaluated(effects, encoded, None)
 
-    def _evaluate(self, transaction: Transaction, command: Any, timer: Timer | None) -> Effects:
+    def _evaluate(
+        self, transaction: Transaction, command: Any, timer: Timer | None, version: int
+    ) -> Effects:
         check = transaction.access.check
         check()
         if timer is not None:
@@ -232,6 +256,10 @@ class Runner:
             raise CodecError(
                 f"{preview(command)} is not a command of {type(self._machine).__name__}"
             )
+        if handler.method.retired <= version:
+            text = f"{handler.method.name} was retired in version {handler.method.retired}"
+            refusal = Rejected(f"the command {text}; update the caller")
+            return Effects(Status.REJECTED, self._encode_result(refusal))
         try:
             result = handler.run(self._machine, command)
         except Rejected as rejection:
@@ -335,8 +363,10 @@ class Runner:
         """
         effects = Effects(Status.SUCCEEDED, None)
 
-        def run(hook: Callable[[], None], in_force: int, record: Change) -> None:
-            transaction = self._begin(draft, context._replace(version=in_force), budget)
+        def run(
+            hook: Callable[[], None], in_force: int, record: Change, workspace: Workspace
+        ) -> None:
+            transaction = self._begin(draft, context._replace(version=in_force), budget, workspace)
             try:
                 budget.check()
                 hook()
@@ -351,14 +381,27 @@ class Runner:
             effects.changes += changes
             effects.events += transaction.events
 
-        reached = draft.rows.value(MIGRATED, 1)
+        state, reached = self.definition.state, draft.rows.value(MIGRATED, 1)
         if (origin := draft.rows.value(ORIGIN)) is not None:
-            start = context._replace(version=reached)
-            run(partial(self._machine.on_new_cluster, start, origin), reached, (DROP, ORIGIN))
+            start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
+            workspace = self._in_force
+            if reached < version:
+                workspace = Workspace(state, state.marked_schema(version, reached))
+            run(start, reached, (DROP, ORIGIN), workspace)
         for each in range(reached + 1, version + 1):
-            run(partial(self._machine.migrate, each), each, (DEFINE, MIGRATED, VALUE, each))
+            workspace = Workspace(state, state.marked_schema(version, each - 1), drops=each)
+            migrate = partial(self._machine.migrate, each)
+            run(migrate, each, (DEFINE, MIGRATED, VALUE, each), workspace)
+            removals = remove_retired(workspace, draft.rows, each, budget.check)
+            draft.rows.apply(removals)
+            effects.changes += removals
+        require_no_retired_timer(self.definition, draft.rows, version)
         if version == self._machine.version:  # An earlier version may lack the attribute.
-            defaults = self._open(draft.rows, budget.check, is_query=False).large_defaults()
+            workspace = self._in_force
+            if reached < version:
+                workspace = Workspace(state, state.marked_schema(version, version), drops=version)
+            access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
+            defaults = Transaction(workspace, access).large_defaults()
             draft.rows.apply(defaults)
             effects.changes += defaults
         return split_effects(effects, budget)
