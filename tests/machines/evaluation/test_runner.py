@@ -277,5 +277,5 @@ def test_attribute_that_a_thread_reads_during_a_command_is_one_state(
 def test_command_beyond_its_time_names_the_large_list_that_it_read() -> None:
     replicas = filled()
     replicas.changes("self.c = ['x' * 1024] * 100")
-    done = replicas.run(lambda self: self.c and replicas.budget.exhaust())
+    done = replicas.run(lambda self: replicas.budget.exhaust() if self.c else None)
     assert "It.c is one row of 100 KiB" in str(failure(replicas, done))
