@@ -71,7 +71,9 @@ class _Run:
 
     async def run(self, seconds: float) -> Counter[str]:
         counts, deadline = self._counts, time.monotonic() + seconds
-        faults = cycle((self._kill, self._partition) * 3 + (self._exchange_code,))
+        faults = cycle(
+            (self._kill, self._partition, self._exchange_code, self._kill, self._partition)
+        )
         async with asyncio.TaskGroup() as background:
             watcher = background.create_task(self._watch())
             while counts["rounds"] < 2 or time.monotonic() < deadline:

@@ -21,12 +21,15 @@ from mosaik.machines.evaluation.transaction import Workspace
 from mosaik.machines.rows.store import Rows
 from mosaik.primitives.entry import EntryKind
 from tests.planting import edits, skips
-from tests.simulation import Property
+from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
 __all__: list[str] = []
 
 machine_bug = partial(bug, machine=True)
+_short_run = partial(
+    Scenario, machine=True, upgrades=True, clients=2, seconds=4.0, min_commands=0, min_faults=0
+)
 
 
 def _change_new_tips(patch: pytest.MonkeyPatch, change: Callable[[Tip], object]) -> None:
@@ -76,7 +79,7 @@ def tip_is_built_before_the_log_is_applied(patch: pytest.MonkeyPatch) -> None:
     ).plant(patch)
 
 
-@machine_bug(Property.TIP, seeds=5)
+@machine_bug(Property.TIP, seeds=5, scenario=_short_run(faults={"leadership transfer": 0.3}))
 def tip_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
     """A node that is elected again continues from the end of its earlier term."""
     edits(Evaluator.follow, "self.drop_tip()", "self._migration = self._waited_at = None").plant(
@@ -165,13 +168,13 @@ def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
     edits(Runner.stage, "self._visible_rows().fork()", "self.rows").plant(patch)
 
 
-@machine_bug(Property.COMMITTED_RUNS, seeds=10)
+@machine_bug(Property.COMMITTED_RUNS, seeds=10, scenario=_short_run(faults={}))
 def unfinished_migration_is_kept(patch: pytest.MonkeyPatch) -> None:
     """The parts of a deposed leader appear together with those of the next one."""
     edits(StagedParts.discard, "self._runner.discard_staged()", "pass").plant(patch)
 
 
-@machine_bug(Property.WHOLE_MIGRATION, seeds=5)
+@machine_bug(Property.WHOLE_MIGRATION, seeds=5, scenario=_short_run(faults={}, snapshot_entries=4))
 def snapshot_is_taken_within_a_migration(patch: pytest.MonkeyPatch) -> None:
     """It lacks the parts so far, whose entries are then pruned."""
 

@@ -7,7 +7,7 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from typing import Annotated, Final
 
-from mosaik import Machine, Rejected, Retired, Table, command, query
+from mosaik import Machine, Rejected, Retired, Since, Table, command, query
 from mosaik.machines import ApplyContext
 from tests.simulation.checks import MonitoredNode
 from tests.simulation.checks.reference_office import (
@@ -126,14 +126,14 @@ class BoxOffice(Machine, name="box office"):
 
 
 class _SecondOffice(BoxOffice, version=2):
-    donations: int = 0
+    donations: Annotated[int, Since(2)] = 0
 
     def _donate(self) -> None:
         self.donations += 1  # Careless: it does not check the version in force.
 
 
 class _ThirdOffice(_SecondOffice, version=3):
-    donations: Annotated[int, Retired(3)] = 0
+    donations: Annotated[int, Since(2), Retired(3)] = 0
 
 
 VERSIONS: Final = {1: BoxOffice, 2: _SecondOffice, 3: _ThirdOffice}
