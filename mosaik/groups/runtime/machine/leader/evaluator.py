@@ -75,6 +75,7 @@ class _Upgrade(NamedTuple):
     version: int
     record: bytes
     on_failed: Callable[[ApplyError], None]
+    confirm: Callable[[], bool]
 
 
 class Proposal(NamedTuple):
@@ -161,9 +162,18 @@ class Evaluator:
         self._queue.append(_Batch(payloads, reply, is_forwarded))
         self._queued_bytes += sum(map(len, payloads))
 
-    def upgrade(self, version: int, record: bytes, on_failed: Callable[[ApplyError], None]) -> None:
-        """Migrate to a version and append its record, unless the leadership ends first."""
-        self._upgrade = _Upgrade(version, record, on_failed)
+    def upgrade(
+        self,
+        version: int,
+        record: bytes,
+        on_failed: Callable[[ApplyError], None],
+        confirm: Callable[[], bool],
+    ) -> None:
+        """Migrate to a version and append its record, unless the leadership ends first.
+
+        ``confirm`` is called just before that append. If it returns False, the migration is discarded.
+        """
+        self._upgrade = _Upgrade(version, record, on_failed, confirm)
         self.drop_tip()
 
     # -- one turn -----------------------------------------------------------------------------------
@@ -255,7 +265,7 @@ class Evaluator:
 
     def _migrate(self, position: Position) -> Proposal | None:
         migration = self._migration
-        upgrade = self._upgrade or self._start_of_cluster()
+        upgrade = self._upgrade or self._version_in_force()
         if migration is None:
             self._migration = Migration(
                 self._runner, self._applier, position, upgrade.version, upgrade.record
@@ -276,11 +286,17 @@ class Evaluator:
             upgrade.on_failed(error)
             return None
         kind, payload = migration.entries.popleft()
+        if kind is EntryKind.VERSION and not upgrade.confirm():
+            # An empty migration replaces the parts, which would otherwise hold up snapshots.
+            self._upgrade = self._version_in_force()
+            return None
         return Proposal(kind, [payload])
 
-    def _start_of_cluster(self) -> _Upgrade:
+    def _version_in_force(self) -> _Upgrade:
         record = self._applier.machine_record
-        return _Upgrade(record.version, machine_record_codec.encode(record), _end_group)
+        return _Upgrade(
+            record.version, machine_record_codec.encode(record), _end_group, lambda: True
+        )
 
 
 def _is_next(index: int, position: Position) -> bool:

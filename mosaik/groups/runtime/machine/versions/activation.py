@@ -8,7 +8,8 @@ handshake, and its code cannot change without ending the bond. So only current b
 member without one may have been rolled back, and blocks the activation.
 
 A member can still be rolled back between the leader's decision and the commit. It then stops at the
-``VERSION`` entry, as any node does that is too old.
+``VERSION`` entry, as any node does that is too old. The migration of a `Machine` may take minutes, in which
+members join and restart, so the leader decides again at its end.
 
 The leader proposes only when it has applied everything that earlier leaders committed, and has one
 proposal outstanding at most. A duplicate would be harmless, because the version never decreases.
@@ -230,7 +231,7 @@ class Activation:
             self._port.push(Submit(self._port.expect(self._on_reply), [record], EntryKind.VERSION))
         else:
             self.failure = None
-            self._evaluator.upgrade(version, record, self._on_migration_failed)
+            self._evaluator.upgrade(version, record, self._on_migration_failed, self._confirm)
             self._port.turns.request()
 
     def _on_migration_failed(self, error: ApplyError) -> None:
@@ -238,6 +239,21 @@ class Activation:
         self.failure = error
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
         log.error(message, self._port.name, error, self._applier.version, exc_info=error.__cause__)
+
+    def _confirm(self) -> bool:
+        """Return True if every member still runs the proposed version. Otherwise withdraw that."""
+        view = self._port.view
+        assert view is not None
+        _, _, version = self._proposed
+        members = self.members(view).items()
+        lagging = [peer.short for peer, info in members if info is None or info.version < version]
+        if lagging:
+            self._proposed = (b"", 0, 0)
+            message = (
+                "%s: the migration to version %d is discarded. Disconnected or with older code: %s"
+            )
+            log.warning(message, self._port.name, version, ", ".join(lagging))
+        return not lagging
 
     def _on_reply(self, reply: Reply) -> None:
         if isinstance(reply, Refused):

@@ -111,7 +111,7 @@ class Leader:
         self.evaluator.submit(payloads, self._on_reply, is_forwarded=False)
 
     def upgrade(self) -> None:
-        self.evaluator.upgrade(2, self.applier.code.payload(2), Mock())
+        self.evaluator.upgrade(2, self.applier.code.payload(2), Mock(), lambda: True)
 
     def step(self, count: int = 1, now: float = 0) -> None:
         for _ in range(count):

@@ -1,0 +1,48 @@
+"""Members change while the leader migrates a `Machine`."""
+
+import asyncio
+from collections.abc import Callable
+
+from mosaik import Machine, command
+from tests.groups.upgrades.support import Nodes
+
+
+class Old(Machine, name="tally"):
+    total: int = 0
+
+    @command
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+
+class New(Old, version=2):
+    def migrate(self, version: int) -> None:
+        self.total += 100
+
+
+async def test_migration_is_discarded_if_a_member_is_rolled_back_meanwhile(nodes: Nodes) -> None:
+    await nodes.form(Old(), Old(), Old())
+    for node in (nodes[0], nodes[1]):
+        await node.restart(New())
+    group, last = nodes[0].group, nodes[2]
+    if (leader := (await nodes.by_role())[0]) is not nodes[0]:
+        await leader.group.transfer_leadership(nodes[0].peer)
+    assert group._running.host.leader is not None
+    evaluator, held = group._running.host.leader.evaluator, asyncio.Queue[Callable[[], None]]()
+    spawn, evaluator._spawn = evaluator._spawn, held.put_nowait
+    await last.restart(New())
+    migrate = await held.get()
+    evaluator._spawn = spawn
+
+    await last.restart(Old())
+    applied = group.applied
+    spawn(migrate)
+    await group.when().committed().reaches(applied + 1)
+    await group.snapshot()  # The discarded parts must not hold it up.
+    assert (await group.execute(New.add())).result == 1
+    assert group.machine_version == 1
+
+    await last.restart(New())
+    assert await group.upgrade() == 2
+    assert (await group.execute(New.add())).result == 102
