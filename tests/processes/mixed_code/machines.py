@@ -51,9 +51,9 @@ class Bank(Machine, name="bank"):
         amount = random.randrange(1000)
         account.token = uuid4().hex
         self._credit(account, amount)
-        where = self.context.cursor.index, self.context.time_ms
+        where = self.context.cursor.index, self.context.time_ms, order.number
         drawn = type(self).__name__, amount, account.token
-        receipt = Receipt(*where, order.number, *drawn, previous, account.balance)
+        receipt = Receipt(*where, *drawn, previous, account.balance)
         self.emit("paid", receipt)
         if order.then is not None:
             later = Order(-order.number, order.account, order.then)

@@ -73,6 +73,11 @@ def batch_is_accepted_with_its_first_part(patch: pytest.MonkeyPatch) -> None:
 def tip_is_built_before_the_log_is_applied(patch: pytest.MonkeyPatch) -> None:
     """Commands run on a state that lacks the last entries."""
     edits(
+        Evaluator._evaluate,
+        "self._new_tip()",
+        "self._new_tip(); self._tip.index = position.index - 1",
+    ).plant(patch)
+    edits(
         Evaluator._must_wait,
         "return not _is_next(",
         "return bool(self._upgrade or not applier.is_prepared) and not _is_next(",

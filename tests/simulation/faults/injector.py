@@ -190,6 +190,10 @@ class FaultInjector:
         for node in self._world.nodes:
             self._later(0.05, 3.0, node.start)
 
+    def pause(self, node: SimNode) -> None:
+        """Pause a node for a random time, without counting that as a fault."""
+        self._pause(node, lambda: None)
+
     def restart(self, node: SimNode) -> None:
         """Crash or shut down a node and start it again, unless the group cannot spare it now."""
         if node.is_serving and not node.closing:

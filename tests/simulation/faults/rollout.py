@@ -33,7 +33,7 @@ _CLOSE_SECONDS: Final = 6.0
 _FINISH_TIMEOUT: Final = 150.0
 #: The fraction of steps that roll a node back, if one runs code that is newer than the version in force.
 _ROLLBACK_RATE: Final = 0.15
-#: The fraction of a `Machine`'s migrations whose leader restarts, and the time within which it does.
+#: The fraction of a `Machine`'s migrations whose leader is interrupted, and the time until then.
 _INTERRUPT_RATE: Final = 0.4
 _MIGRATION_SECONDS: Final = 0.03
 
@@ -64,11 +64,12 @@ class Rollout:
         self.start()
 
     def _on_migration(self) -> None:
-        """Often restart the leader between the parts. Random faults would rarely fall there."""
+        """Often restart or pause the leader between the parts. Random faults would rarely fall there."""
         leader = self._world.random_leader()
         if leader is not None and self._faults.active and self._rng.random() < _INTERRUPT_RATE:
             delay = self._rng.uniform(0, _MIGRATION_SECONDS)
-            self._world.scheduler.after(delay, partial(self._faults.restart, leader))
+            interrupt = self._rng.choice((self._faults.restart, self._faults.pause))
+            self._world.scheduler.after(delay, partial(interrupt, leader))
 
     def _advance(self, version: int) -> None:
         """Deploy a version on one more node, and call `Group.upgrade` on a random one."""

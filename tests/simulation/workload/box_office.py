@@ -111,7 +111,7 @@ class OfficeWorkload:
         assert node.group is not None
         node.loop.call_soon(self._start, node.name, partial(step, node.group))
 
-    def _start(self, name: str, call: partial[Awaitable[None]]) -> None:
+    def _start(self, name: str, call: partial[Any]) -> None:
         description = f"{call.func.__name__} at {name}"
 
         async def run() -> None:
