@@ -161,7 +161,7 @@ def event_revision_omits_pending_events(patch: pytest.MonkeyPatch) -> None:
     edits(Runner._begin, "draft.event_revision", "self.history.revision").plant(patch)
 
 
-@machine_bug(Property.COMMITTED_RUNS, seeds=3)
+@machine_bug(Property.COMMITTED_RUNS, Property.TIP, seeds=3)
 def command_writes_beyond_the_version(patch: pytest.MonkeyPatch) -> None:
     """A leader with newer code stores an attribute that the version in force lacks."""
     skips(Workspace.require_in_schema).plant(patch)
@@ -173,7 +173,9 @@ def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
     edits(Runner.stage, "self._visible_rows().fork()", "self.rows").plant(patch)
 
 
-@machine_bug(Property.COMMITTED_RUNS, seeds=10, scenario=_short_run(faults={}))
+@machine_bug(
+    Property.COMMITTED_RUNS, seeds=20, scenario=_short_run(faults={}, clients=1, seconds=12.0)
+)
 def unfinished_migration_is_kept(patch: pytest.MonkeyPatch) -> None:
     """The parts of a deposed leader appear together with those of the next one."""
     edits(StagedParts.discard, "self._runner.discard_staged()", "pass").plant(patch)
