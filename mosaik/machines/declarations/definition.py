@@ -27,7 +27,7 @@ from mosaik.machines.declarations.annotations import (
     require_supported,
 )
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
-from mosaik.machines.declarations.schedule import FireTimer
+from mosaik.machines.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.declarations.state import Attribute, DeclaredState, StateDescriptor
 from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
 from mosaik.machines.values.sets import stable_set_type
@@ -124,7 +124,7 @@ class Definition:
             table = self.commands if method.base is Command else self.queries
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
         self.command_type: Final = _union(
-            [*(it.call_type for it in self.commands.values()), FireTimer]
+            [*(it.call_type for it in self.commands.values()), *TIMER_COMMANDS]
         )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
