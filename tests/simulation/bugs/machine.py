@@ -174,10 +174,13 @@ def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
 
 
 @machine_bug(
-    Property.COMMITTED_RUNS, seeds=20, scenario=_short_run(faults={}, clients=1, seconds=12.0)
+    Property.COMMITTED_RUNS,
+    Property.NO_BUG_REPORTED,
+    seeds=10,
+    scenario=_short_run(faults={}, clients=1, seconds=12.0),
 )
 def unfinished_migration_is_kept(patch: pytest.MonkeyPatch) -> None:
-    """The parts of a deposed leader appear together with those of the next one."""
+    """The parts of a deposed leader appear together with those of the next one, or block a command."""
     edits(StagedParts.discard, "self._runner.discard_staged()", "pass").plant(patch)
 
 

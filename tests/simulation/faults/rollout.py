@@ -33,9 +33,8 @@ _CLOSE_SECONDS: Final = 6.0
 _FINISH_TIMEOUT: Final = 150.0
 #: The fraction of steps that roll a node back, if one runs code that is newer than the version in force.
 _ROLLBACK_RATE: Final = 0.15
-#: The fraction of a `Machine`'s migrations whose leader is interrupted, and the time until then.
-_INTERRUPT_RATE: Final = 0.4
-_MIGRATION_SECONDS: Final = 0.03
+#: The fraction of the parts of a `Machine`'s migration after which the leader is interrupted.
+_INTERRUPT_RATE: Final = 0.05
 
 
 class Rollout:
@@ -45,7 +44,7 @@ class Rollout:
         self._world: Final = world
         self._faults: Final = faults
         self._rng: Final = world.rng
-        world.on_migration = self._on_migration
+        world.on_migration_part = self._on_migration_part
 
     def start(self) -> None:
         """Deploy at random intervals for as long as faults are injected."""
@@ -63,13 +62,12 @@ class Rollout:
             self._advance(in_force + 1)
         self.start()
 
-    def _on_migration(self) -> None:
+    def _on_migration_part(self) -> None:
         """Often restart or pause the leader between the parts. Random faults would rarely fall there."""
         leader = self._world.random_leader()
         if leader is not None and self._faults.active and self._rng.random() < _INTERRUPT_RATE:
-            delay = self._rng.uniform(0, _MIGRATION_SECONDS)
             interrupt = self._rng.choice((self._faults.restart, self._faults.pause))
-            self._world.scheduler.after(delay, partial(interrupt, leader))
+            self._world.scheduler.soon(partial(interrupt, leader))
 
     def _advance(self, version: int) -> None:
         """Deploy a version on one more node, and call `Group.upgrade` on a random one."""

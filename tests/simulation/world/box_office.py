@@ -117,7 +117,6 @@ class BoxOffice(Machine, name="box office"):
         if self.takings and run.entropy.random() < _MIGRATION_FAILURE_RATE:
             run.ledger.counts["migrations failed"] += 1
             raise ZeroDivisionError(f"token {token}")
-        run.on_migration()
 
     def _describe_run(self, token: int) -> Run:
         context = self.context

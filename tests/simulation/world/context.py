@@ -35,7 +35,7 @@ class RunContext:
             restores it. Watermarks are the only real files.
         hash: CRC-32 of the trace so far.
         trace_hooks: Called with each line of the trace.
-        on_migration: Called when a leader has run a `Machine`'s migration, before it appends the parts.
+        on_migration_part: Called when a leader appends a part of a `Machine`'s migration.
         blocked_seconds: The total of all calls of `block`.
         busy_seconds: The part of that which used the CPU.
     """
@@ -55,7 +55,7 @@ class RunContext:
         self.synced_files: Final[dict[int, bytes]] = {}
         self.hash = 0
         self.trace_hooks: Final[list[Callable[[str], None]]] = []
-        self.on_migration: Callable[[], None] = lambda: None
+        self.on_migration_part: Callable[[], None] = lambda: None
         self.blocked_seconds = 0.0
         self.busy_seconds = 0.0
         self._offices: Final[dict[bytes, ReferenceOffice]] = {}

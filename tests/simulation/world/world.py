@@ -12,8 +12,18 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.consensus import BootstrapGate, Consensus, Effects, EventKind, Input, Resumed, View
+from mosaik.consensus import (
+    BootstrapGate,
+    Consensus,
+    Effects,
+    EventKind,
+    Input,
+    Resumed,
+    Submit,
+    View,
+)
 from mosaik.consensus.parameters import Parameters
+from mosaik.primitives.entry import EntryKind
 from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 from tests.simulation.checks import Property, monitor
@@ -184,6 +194,8 @@ class _MonitoredCore(Consensus):
             inputs = [item for item in inputs if not isinstance(item, BootstrapGate)]
         self._world.ledger.counts["wake-ups"] += any(isinstance(each, Resumed) for each in inputs)
         effects = super().step(inputs, now, wall_ms)
+        if any(isinstance(it, Submit) and it.kind is EntryKind.MIGRATION for it in inputs):
+            self._world.on_migration_part()
         if self._node.core is self:
             self._previous_view = self._world.after_step(self._node, effects, self._previous_view)
         return effects
