@@ -21,12 +21,15 @@ from mosaik.machines.evaluation.transaction import Workspace
 from mosaik.machines.rows.store import Rows
 from mosaik.primitives.entry import EntryKind
 from tests.planting import edits, skips
-from tests.simulation import Property
+from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
 __all__: list[str] = []
 
 machine_bug = partial(bug, machine=True)
+_short_run = partial(
+    Scenario, machine=True, upgrades=True, clients=2, seconds=4.0, min_commands=0, min_faults=0
+)
 
 
 def _change_new_tips(patch: pytest.MonkeyPatch, change: Callable[[Tip], object]) -> None:
@@ -70,13 +73,18 @@ def batch_is_accepted_with_its_first_part(patch: pytest.MonkeyPatch) -> None:
 def tip_is_built_before_the_log_is_applied(patch: pytest.MonkeyPatch) -> None:
     """Commands run on a state that lacks the last entries."""
     edits(
+        Evaluator._evaluate,
+        "self._new_tip()",
+        "self._new_tip(); self._tip.index = position.index - 1",
+    ).plant(patch)
+    edits(
         Evaluator._must_wait,
         "return not _is_next(",
         "return bool(self._upgrade or not applier.is_prepared) and not _is_next(",
     ).plant(patch)
 
 
-@machine_bug(Property.TIP, seeds=5)
+@machine_bug(Property.TIP, seeds=5, scenario=_short_run(faults={"leadership transfer": 0.3}))
 def tip_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
     """A node that is elected again continues from the end of its earlier term."""
     edits(Evaluator.follow, "self.drop_tip()", "self._migration = self._waited_at = None").plant(
@@ -153,7 +161,7 @@ def event_revision_omits_pending_events(patch: pytest.MonkeyPatch) -> None:
     edits(Runner._begin, "draft.event_revision", "self.history.revision").plant(patch)
 
 
-@machine_bug(Property.COMMITTED_RUNS, seeds=3)
+@machine_bug(Property.COMMITTED_RUNS, Property.TIP, seeds=3)
 def command_writes_beyond_the_version(patch: pytest.MonkeyPatch) -> None:
     """A leader with newer code stores an attribute that the version in force lacks."""
     skips(Workspace.require_in_schema).plant(patch)
@@ -165,13 +173,18 @@ def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
     edits(Runner.stage, "self._visible_rows().fork()", "self.rows").plant(patch)
 
 
-@machine_bug(Property.COMMITTED_RUNS, seeds=10)
+@machine_bug(
+    Property.COMMITTED_RUNS,
+    Property.NO_BUG_REPORTED,
+    seeds=10,
+    scenario=_short_run(faults={}, clients=1, seconds=12.0),
+)
 def unfinished_migration_is_kept(patch: pytest.MonkeyPatch) -> None:
-    """The parts of a deposed leader appear together with those of the next one."""
+    """The parts of a deposed leader appear together with those of the next one, or block a command."""
     edits(StagedParts.discard, "self._runner.discard_staged()", "pass").plant(patch)
 
 
-@machine_bug(Property.WHOLE_MIGRATION, seeds=5)
+@machine_bug(Property.WHOLE_MIGRATION, seeds=5, scenario=_short_run(faults={}, snapshot_entries=4))
 def snapshot_is_taken_within_a_migration(patch: pytest.MonkeyPatch) -> None:
     """It lacks the parts so far, whose entries are then pruned."""
 
