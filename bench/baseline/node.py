@@ -32,6 +32,10 @@ _CONFIGS = {
 }
 
 
+def _machine(role: str) -> StateMachine[Any, Any, Any]:
+    return records.Bank() if role == "bank" else Map(str, str)
+
+
 async def _online(group: Group[Any, Any, Any]) -> None:
     await group.when().online()
 
@@ -76,8 +80,7 @@ async def _serve(role: str, directory: str, storage: str, listen: str, *bootstra
         builder = node.groups().with_key(key).with_consensus_config(_CONFIGS[role])
         if role in ("alone", "bank"):  # Keep the whole log, and take snapshots only on request.
             builder = builder.with_snapshots(SnapshotPolicy(enabled=False))
-        machine: StateMachine[Any, Any, Any] = records.Bank() if role == "bank" else Map(str, str)
-        stage = builder.with_state_machine(machine).with_log_storage(storage)
+        stage = builder.with_state_machine(_machine(role)).with_log_storage(storage)
         async with stage.join() as group:
             operations: dict[str, Any] = {
                 "online": _online,

@@ -52,6 +52,10 @@ ELSEWHERE = {
     Property.LEASE_LASTS,
     Property.TTL_NEEDS_LEADER,
     Property.WATCH,
+    Property.TIP,
+    Property.ADMITTED_RUN,
+    Property.COMMITTED_RUNS,
+    Property.WHOLE_MIGRATION,
 }
 
 
