@@ -89,7 +89,7 @@ def main(arguments: Sequence[str]) -> int:
         results[name] = report._asdict()
         if not options.json:
             print(f"### {name}\n\n{text}\n", flush=True)
-        if options.write and name in PUBLISHED:
+        if options.write and name != "baseline":
             write(DOCS / "reference" / "benchmarks.md", name, text)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))

@@ -42,6 +42,19 @@ def _format_component(value: float | str) -> str:
     return f"{round(value, 6)!r} s" if isinstance(value, float) else str(value)
 
 
+#: The parameters from which the group id is derived. Neither they nor their order may change.
+_IN_GROUP_ID: Final = (
+    "heartbeat_interval",
+    "heartbeat_jitter",
+    "max_missed_heartbeats",
+    "election_timeout",
+    "election_timeout_jitter",
+    "bootstrap_delay",
+    "forward_timeout",
+    "query_timeout",
+)
+
+
 class Normal(msgspec.Struct, frozen=True):
     """The default leadership preference: the node votes and may become the leader."""
 
@@ -359,7 +372,7 @@ class ConsensusConfig:
     @property
     def components(self) -> dict[str, str]:
         """The eight parameters that are part of the group id, as text, in a fixed order."""
-        return {it.name: _format_component(getattr(self, it.name)) for it in fields(self)[:8]}
+        return {name: _format_component(getattr(self, name)) for name in _IN_GROUP_ID}
 
     def parameters(self, group: bytes, *, volatile: bool) -> Parameters:
         """Return the core's form of these settings. A ``volatile`` store dies with the process."""

@@ -523,7 +523,6 @@ class Group(Generic[C, Q, R]):
         Raises:
             ConfigError: The resulting values are invalid as a whole, ``max_voters`` is below the
                 number of voters, or ``election_timeout`` is below 0.1 s and below the declared value.
-            GroupError: A connected member runs a mosaik that is too old.
             OutcomeUnknown: No leader committed the change in time. Repeating the call is safe.
         """
         self._require_writable()

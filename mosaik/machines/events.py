@@ -260,10 +260,6 @@ class EventHistory:
         highest = len(self._events) - (self.revision + 1 - revision)
         return bisect_left(self._events, revision, lowest, highest, key=_revision_of)
 
-    def skip(self) -> None:
-        """Count an event that cannot be delivered. Watchers that would miss it get `Compacted`."""
-        self._drop_all(self.revision + 1)
-
     def matches(self, request: EventRequest, key: str) -> bool:
         """Return True if a request selects the events with this key."""
         if not request.prefix:

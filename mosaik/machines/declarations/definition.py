@@ -173,7 +173,6 @@ class Definition:
             # An inherited method builds the call of its own class, which a subclass may have extended.
             is_own = type(command) in self.commands
             codec = self.command_codec if is_own else Codec[Any](type(command))
-            codec.trust_equality = True  # What 0.9.0 accepted must succeed again in a replay.
             if is_too_deep(codec.encode_checked(command)):
                 raise CodecError("it is nested too deeply")
             encoded = codec.encode_canonical(command, keep_unset=True)

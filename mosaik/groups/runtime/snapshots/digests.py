@@ -8,8 +8,8 @@ versions of the machine and of mosaik, with the same class names. Every differen
 *outvoted* if a majority of the voters, and at least two, have one digest and it has another. Each member
 judges only itself; see `mosaik.groups.runtime.fence`.
 
-Emitted events outvote no member. They are kept as the code of that time encoded them, so after a correct
-upgrade they differ between a member that has replayed them and one that has restored them.
+Emitted events outvote no member. In mosaik 0.9 each member encoded them with its own code, so those that
+remain from that time may differ between healthy members.
 
 Snapshot policies are local, so the members must be brought to take snapshots at the same index. When the
 leader's snapshot is due, it announces its commit index as a *snapshot point*. No member has applied more
