@@ -71,11 +71,16 @@ def describe_changed_default(
     """Describe an attribute that has another default than it had, or return "" if there is none."""
     for name, default in recorded:
         if defaults.get(name, default) != default:
-            return (
-                f"the default of {machine}.{name} was changed, which would change the stored state. "
-                "Restore the default, and assign the new value in a command or in migrate()"
-            )
+            return changed_default(f"{machine}.{name}")
     return ""
+
+
+def changed_default(path: str) -> str:
+    """Describe the change of a default that the stored state relies on."""
+    return (
+        f"the default of {path} was changed, which would change the stored state. "
+        "Restore the default, and assign the new value in a command or in migrate()"
+    )
 
 
 def describe_changed_type(

@@ -306,3 +306,13 @@ def test_harness_notes_that_an_exception_in_a_command_would_fail_it() -> None:
     with pytest.raises(KeyError) as raised:
         MachineHarness(Seats).execute(Seats.add("A1", extra="meal"))
     assert "would raise CommandFailed" in raised.value.__notes__[0]
+
+
+def test_query_that_returns_an_iterator_is_told_to_return_a_list() -> None:
+    class Lazy(Machine, name="lazy"):
+        @query
+        def numbers(self) -> Any:
+            return (each for each in range(2))
+
+    with pytest.raises(TypeError, match="wrap it in list"):
+        MachineHarness(Lazy).query(Lazy.numbers())

@@ -29,7 +29,12 @@ from mosaik.machines.declarations.annotations import (
 from mosaik.machines.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.declarations.state import Attribute, DeclaredState, StateDescriptor
-from mosaik.machines.values.classes import kinds_within, numbers_within, require_storable_state
+from mosaik.machines.values.classes import (
+    key_bases,
+    kinds_within,
+    numbers_within,
+    require_storable_state,
+)
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
@@ -211,6 +216,7 @@ class Definition:
         handlers = (*self.commands.values(), *self.queries.values())
         types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
         parts = [kinds_within(of, name, set()) for name, of in state.items()]
+        parts += [key_bases(of, name) for name, of in state.items()]
         kinds: dict[str, set[str]] = {}
         for path, kind in chain(*parts, *map(numbers_within, types)):
             kinds.setdefault(path, set()).add(kind)

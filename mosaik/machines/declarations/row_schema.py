@@ -4,20 +4,22 @@ Theory of operation
 -------------------
 The rows always fit the version in force, and so does the code of every member that serves:
 
-* A version's record has its schema. Code that lacks a recorded attribute or field is refused.
+* A version's record has its schema. Code that lacks a recorded attribute, class, field or member is refused.
+  So is another default for a field with `Since`, because rows leave that default out.
 * A command fails if it writes what the record lacks, because another member's code may lack it too. Such a
   field is left out of its row while it has its default.
-* The migration to a version removes what that version retires from all rows.
+* The migration to a version removes what that version retires from all rows. It also writes into them what
+  only the previous record could explain: the new name of a record class, and a new field without `Since`.
 
 So a reader never has to drop a field, and nothing needs to remember the versions that are superseded.
 
 Only code of the same version can record a schema, because later code need not mark what it adds. For a record
-without one, which includes those of mosaik 0.9, the marks in the leader's code decide.
+without one, which includes those of mosaik 0.9, the marks in the leader's code decide. The first leader with
+code of that version records it.
 """
 
 import json
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, Flag
 from typing import Any, NamedTuple
 
@@ -30,12 +32,14 @@ from mosaik.primitives.machine_record import ROW_SCHEMA
 class RowSchema(NamedTuple):
     """The schema of a version in terms of this code's classes.
 
-    `parts` has the fields of each class, or the members of an enum with the text of their values.
+    `parts` has the fields of each class with the fingerprint of any default that rows leave out, or the
+    members of an enum with the text of their values. `undeclared_classes` are those that this code lacks.
     """
 
     version: int
     attributes: frozenset[str]
     parts: Mapping[Any, Mapping[str, str]]
+    undeclared_classes: tuple[str, ...] = ()
 
     def describe(self, classes: Classes) -> dict[str, str]:
         """Return the items for `MachineRecord.types`."""
@@ -56,6 +60,21 @@ class RowSchema(NamedTuple):
             names = self.parts[cls].keys() - {each.name for each in fields_of(cls)}
             yield from (f"{cls.__name__}.{name}" for name in sorted(names))
 
+    def changed_members(self) -> Iterable[str]:
+        """Quote the enum members that this code lacks or gives another value. A new name is no change."""
+        for cls in (each for each in self.parts if issubclass(each, Enum)):
+            values = {name: _value_of(it) for name, it in cls.__members__.items()}
+            for name, value in self.parts[cls].items():
+                if values.get(name, value) != value or value not in values.values():
+                    yield f"{cls.__name__}.{name}" + ("" if value == name else f" = {value}")
+
+    def changed_defaults(self, fingerprint: Callable[[RecordField], str]) -> Iterable[str]:
+        """Name the fields whose default rows leave out, and which have another one in this code."""
+        for cls in filter(is_record, self.parts):
+            for field in fields_of(cls):
+                if (recorded := self.parts[cls].get(field.name)) and recorded != fingerprint(field):
+                    yield f"{cls.__name__}.{field.name}"
+
     def find_absent(self, classes: Classes, header: bytes) -> str:
         """Name what values with a header have and the version lacks, or return ""."""
         layout = classes.layout(header)
@@ -69,14 +88,20 @@ class RowSchema(NamedTuple):
         return next((f"{cls.__name__}.{name}" for name in layout.names if name in absent), "")
 
 
-def marked_parts(cls: Any, added_by: int, retired_by: int) -> dict[str, str]:
+def marked_parts(
+    cls: Any, added_by: int, retired_by: int, fingerprint: Callable[[RecordField], str]
+) -> dict[str, str]:
     """Return the parts of a class that one version has added, without those that another has retired."""
     if issubclass(cls, Enum):
         since: dict[str, int] = getattr(cls, "__since__", {})
         members = cls.__members__.items()
         return {name: _value_of(it) for name, it in members if since.get(name, 1) <= added_by}
     fields = fields_of(cls) if is_record(cls) else ()
-    return {it.name: "" for it in fields if it.since <= added_by and retired_by < it.retired}
+    return {
+        it.name: fingerprint(it) if it.since > 1 else ""
+        for it in fields
+        if it.since <= added_by and retired_by < it.retired
+    }
 
 
 def recorded_schema(classes: Classes, version: int, types: Mapping[str, str]) -> RowSchema | None:
@@ -84,15 +109,22 @@ def recorded_schema(classes: Classes, version: int, types: Mapping[str, str]) ->
     if ROW_SCHEMA not in types:
         return None
     parts: dict[Any, dict[str, str]] = {}
+    names: dict[Any, str] = {}
+    undeclared: list[str] = []
     for path, text in types.items():
         if path.startswith(ROW_SCHEMA) and path != ROW_SCHEMA:
             module, _, name = path.removeprefix(ROW_SCHEMA).partition(":")
             recorded = json.loads(text)
-            # A class may have left the code. Reading a row that still has one fails.
-            with suppress(UnsupportedValue):
+            try:
                 cls = classes.find(Header(name, module, tuple(recorded)))
-                parts.setdefault(cls, {}).update(recorded)
-    return RowSchema(version, frozenset(json.loads(types[ROW_SCHEMA])), parts)
+            except UnsupportedValue:
+                undeclared.append(name)
+                continue
+            if cls in names:  # The values of a deleted class would pass for those of a similar one.
+                undeclared.append(names[cls] if name == classes.name(cls)[0] else name)
+            names[cls] = name
+            parts[cls] = recorded
+    return RowSchema(version, frozenset(json.loads(types[ROW_SCHEMA])), parts, tuple(undeclared))
 
 
 def _value_of(member: Enum) -> str:

@@ -15,7 +15,7 @@ from typing import Any, Final, get_args
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.declarations.row_schema import RowSchema, marked_parts, recorded_schema
-from mosaik.machines.values.classes import ANY_VALUE, Classes
+from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.keys import has_places
 from mosaik.machines.values.sets import stable_set_type
@@ -23,8 +23,14 @@ from mosaik.machines.values.stream import Writer, pack
 from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import bare_type, class_in, union_members
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.records import fields_of, is_record, retired_of, since_of
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.encoding.records import (
+    RecordField,
+    fields_of,
+    is_record,
+    retired_of,
+    since_of,
+)
+from mosaik.primitives.machine_record import MachineRecord, changed_default
 
 _CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)
 #: The name under which an instance has its `Runner`.
@@ -107,12 +113,12 @@ class DeclaredState:
         classes = self.classes_for(None, drops=version)
         kept = {name: it for name, it in self.attributes.items() if version < retired_of(it.of)}
         hashes = {name: _fingerprint(it.default, it.where, classes) for name, it in kept.items()}
-        for cls in filter(is_record, classes.declared):
-            name, module = classes.name(cls)
-            for field in fields_of(cls):
-                if 1 < field.since <= version < field.retired:  # Rows leave out its default too.
-                    path = f"{module or name}.{field.name}"
-                    hashes[path] = _fingerprint(field.fixed_default(), path, classes)
+        for name, attribute in kept.items():
+            # A hash names no class, so `Open()` and `Closed()` have the same one.
+            members = [*map(class_in, union_members(bare_type(attribute.of)))]
+            for cls in classes.declared.keys() & members if len(members) > 1 else ():
+                tag, module = classes.name(cls)
+                hashes[f"{name}({module or tag})"] = str(type(attribute.default) is cls)
         return hashes
 
     def classes_for(self, schema: RowSchema | None, drops: int) -> Classes:
@@ -134,7 +140,9 @@ class DeclaredState:
             for name, each in self.attributes.items()
             if since_of(each.of) <= added_by and retired_by < retired_of(each.of)
         )
-        parts = {cls: marked_parts(cls, added_by, retired_by) for cls in self.classes.declared}
+        classes = declared_by((each.of for each in self.attributes.values()), retired_by)
+        fingerprint = partial(_field_fingerprint, self.classes_for(None, drops=retired_by))
+        parts = {cls: marked_parts(cls, added_by, retired_by, fingerprint) for cls in classes}
         return RowSchema(added_by, names, parts)
 
     def schema_of(self, record: MachineRecord) -> RowSchema:
@@ -154,12 +162,32 @@ class DeclaredState:
                 f"Declare it as Annotated[TYPE, Retired({record.version + 1})], and remove it once "
                 f"version {record.version + 1} is in force"
             )
+        for name in schema.undeclared_classes:
+            return (
+                f"the class {name} was removed or renamed, but the state of version {record.version} "
+                f"may hold it. Declare it again, or give the renamed class __tag__ = {name!r}"
+            )
+        for member in schema.changed_members():
+            return (
+                f"{member} was removed or changed, but the state may hold it. Restore that member"
+            )
+        fingerprint = partial(_field_fingerprint, self.classes_for(None, drops=record.version))
+        for name in schema.changed_defaults(fingerprint):
+            return changed_default(f"{machine}.{name}")
         for cls, field in schema.absent_fields():
             try:
                 field.fixed_default()
             except TypeError as error:
                 return f"the stored values of {cls.__name__} lack a field, and {error}"
         return ""
+
+
+def _field_fingerprint(classes: Classes, field: RecordField) -> str:
+    try:
+        default = field.fixed_default()
+    except TypeError:
+        return ""
+    return _fingerprint(default, field.name, classes)
 
 
 def _fingerprint(default: Any, where: str, classes: Classes) -> str:

@@ -30,14 +30,16 @@ def require_no_retired_timer(definition: Definition, rows: Rows, version: int) -
 
 
 def remove_retired(
-    workspace: Workspace, rows: Rows, version: int, check: Callable[[], None]
+    workspace: Workspace, rows: Rows, version: int, check: Callable[[], None], *, is_newest: bool
 ) -> list[Change]:
     """Return the changes that remove the retired attributes and fields. Raise for undeclared ones.
 
-    `workspace` is that of the migration, whose codec leaves the retired fields out.
+    `workspace` is that of the migration, whose codec leaves the retired fields out. With `is_newest`, the
+    version is that of this code, and records also get their unmarked new fields and class names. The code of
+    an earlier version may lack those.
     """
     access = Access(rows, workspace.codec, check, is_query=False)
-    stale = list(_stale_headers(workspace.classes, rows, version))
+    stale = list(_stale_headers(workspace.classes, rows, version, is_newest))
 
     def is_stale(cell: Cell) -> bool:
         return type(cell) is bytes and any(each in cell for each in stale)
@@ -67,13 +69,19 @@ def remove_retired(
     return changes + intern_headers(rows, access.headers)
 
 
-def _stale_headers(classes: Classes, rows: Rows, version: int) -> Iterator[bytes]:
-    """Yield the id of each header that has a retired or undeclared field."""
+def _stale_headers(classes: Classes, rows: Rows, version: int, is_newest: bool) -> Iterator[bytes]:
+    """Yield the id of each header whose values must be written again."""
     for names, _, _ in rows.collections[HEADERS].scan() if HEADERS in rows.collections else ():
         for name in names:
             with suppress(UnsupportedValue):  # A header outlives the last value of its class.
-                layout = classes.layout(find_header(rows, name))
+                header = find_header(rows, name)
+                layout = classes.layout(header)
                 fields = fields_of(layout.shape.cls) if is_record(layout.shape.cls) else ()
                 retired = {each.name for each in fields if each.retired <= version}
-                if layout.removed or retired - {each.name for each in layout.added}:
+                has_retired = bool(retired - {each.name for each in layout.added})
+                is_outdated = is_record(layout.shape.cls) and (
+                    classes.is_renamed(header)
+                    or any(it.since == 1 and it.name not in retired for it in layout.added)
+                )
+                if layout.removed or has_retired or (is_newest and is_outdated):
                     yield name

@@ -57,6 +57,7 @@ from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.machines.views.access import Access
 from mosaik.machines.views.view import add_remedy
+from mosaik.primitives.encoding.records import retired_of
 from mosaik.primitives.machine_record import MachineRecord
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
@@ -383,9 +384,12 @@ class Runner:
             run(start, reached, (DROP, ORIGIN), workspace)
         for each in range(reached + 1, version + 1):
             workspace = Workspace(state, state.marked_schema(version, each - 1), drops=each)
-            migrate = partial(self._machine.migrate, each)
+            migrate = partial(self._migrate, each)
             run(migrate, each, (DEFINE, MIGRATED, VALUE, each), workspace)
-            removals = remove_retired(workspace, draft.rows, each, budget.check)
+            is_newest = each == self._machine.version
+            removals = remove_retired(
+                workspace, draft.rows, each, budget.check, is_newest=is_newest
+            )
             draft.rows.apply(removals)
             effects.changes += removals
         require_no_retired_timer(self.definition, draft.rows, version)
@@ -398,6 +402,13 @@ class Runner:
             draft.rows.apply(defaults)
             effects.changes += defaults
         return split_effects(effects, budget)
+
+    def _migrate(self, version: int) -> None:
+        self._machine.migrate(version)
+        # What it took from a retired attribute has moved, and must not count as being in two rows.
+        for name, attribute in self.definition.state.attributes.items():
+            if retired_of(attribute.of) == version:
+                self.set(name, attribute.initial())
 
     def stage(self, part: bytes) -> None:
         """Apply a part from `prepare`, but show nothing of it before `commit_staged`."""

@@ -57,15 +57,26 @@ ANY_VALUE: Final = object()
 _MAX_LAYOUTS: Final = 1024
 
 
-def _classes_within(of: Any) -> Iterable[tuple[str, Any, Any]]:
+def _classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, Any]]:
     """Yield the path, the annotation and the class of each part of a type that stands for values."""
-    for path, part in annotations_within(of):
+    for path, part in annotations_within(of, retired_by):
         cls = get_origin(part) or part
         is_indirect = is_union(part) or cls is Annotated or unaliased(part) is not part
         if isinstance(cls, type) and not is_indirect:
             yield path, part, validated_class(cls) or cls
         elif cls is Literal:
             yield from ((path, part, it.__class__) for it in get_args(part) if isinstance(it, Enum))
+
+
+def declared_by(types: Iterable[Any], retired_by: int = 0) -> Iterable[Any]:
+    """Yield the classes that types add to the standard ones, without what a version has retired."""
+    for cls in (cls for of in types for _, _, cls in _classes_within(of, retired_by)):
+        found = [cls]
+        if is_model(cls):  # `Box(...)` may stand for a `Box[int]`.
+            found += [cls.__pydantic_generic_metadata__["origin"] or cls]
+        if hasattr(cls, "__pydantic_validator__"):  # Parsed times have this kind of zone.
+            found += [sys.modules["pydantic_core"].TzInfo]
+        yield from (each for each in found if each not in _STANDARD_NAMES and shape_of(each))
 
 
 def kinds_within(of: Any, path: str, seen: set[Any]) -> Iterable[tuple[str, str]]:
@@ -94,6 +105,18 @@ def numbers_within(of: Any) -> Iterable[tuple[str, str]]:
                 yield f"@{_name_of(cls)}.{name}", str(member.value)
 
 
+def key_bases(of: Any, name: str) -> Iterable[tuple[str, str]]:
+    """Yield the path and the base of each enum in an attribute's keys. It decides where their rows are."""
+    for member in map(bare_type, union_members(bare_type(of))):
+        container = class_in(member)
+        is_keyed = isinstance(container, type) and issubclass(container, abc.Mapping | abc.Set)
+        for key in get_args(member)[:1] if is_keyed else ():
+            for path, _, cls in _classes_within(key):
+                if issubclass(cls, Enum):
+                    base = next((it for it in cls.__mro__ if it in ATOMS or it is tuple), Enum)
+                    yield f"{name}[key]{path}.__base__", base.__name__
+
+
 def _kind(cls: Any) -> str:
     if not isinstance(cls, type) or cls is object or cls.__module__ == abc.__name__:
         return "Any"
@@ -119,6 +142,14 @@ def require_storable_state(of: Any) -> None:
                 f"Retired has no effect inside {path or part}; put it around the whole type, as in "
                 "Annotated[str | None, Retired(2)]"
             )
+    for _, part, cls in _classes_within(of):
+        for key in get_args(part)[:1] if issubclass(cls, abc.Mapping) else ():
+            for path, each in annotations_within(key):
+                if retired_of(each) < retired_of(of):
+                    raise CodecError(
+                        f"{path} is part of a key, so retiring it could merge entries; move them to "
+                        "a new attribute with another class of keys, and retire this one"
+                    )
     for _, _, cls in _classes_within(of):
         shape = shape_of(cls) if is_record(cls) else None
         if shape is None or not (cached := cached_properties(cls)):
@@ -279,16 +310,14 @@ class Classes:
         self.declare(types)
 
     def declare(self, types: Iterable[Any]) -> None:
-        for cls in (cls for of in types for _, _, cls in _classes_within(of)):
-            found = [cls]
-            if is_model(cls):  # `Box(...)` may stand for a `Box[int]`.
-                found += [cls.__pydantic_generic_metadata__["origin"] or cls]
-            if hasattr(cls, "__pydantic_validator__"):  # Parsed times have this kind of zone.
-                found += [sys.modules["pydantic_core"].TzInfo]
-            for each in found:
-                if each not in self.declared and each not in _STANDARD_NAMES and shape_of(each):
-                    self.declared[each] = None
-                    self._headers, self._layouts = {}, {}
+        for cls in declared_by(types):
+            if cls not in self.declared:
+                self.declared[cls] = None
+                self._headers, self._layouts = {}, {}
+
+    def is_renamed(self, encoded: bytes) -> bool:
+        """Return True if the class of a record's header has another name now."""
+        return _decode_header(encoded).name != _name_of(self.layout(encoded).shape.cls)
 
     def is_current(self, encoded: bytes) -> bool:
         """Return True if a value that is read with this header is certain to be written as it was."""

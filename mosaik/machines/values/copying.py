@@ -90,6 +90,10 @@ def _copy_other(value: Any) -> Any:
     items: Any = value
     if isinstance(value, MappingView | MappingProxyType):
         return copy_value(dict(items) if isinstance(value, MappingProxyType) else list(items))
+    if isinstance(value, Iterator):
+        raise TypeError(
+            "an iterator, such as that of Table.range(), cannot be copied; wrap it in list()"
+        )
     return deepcopy(value)
 
 

@@ -16,7 +16,14 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mosaik.primitives.encoding.records import RecordField, fields_of, is_model, is_record, since_of
+from mosaik.primitives.encoding.records import (
+    RecordField,
+    fields_of,
+    is_model,
+    is_record,
+    retired_of,
+    since_of,
+)
 
 #: The type arguments of a generic class or alias, by type variable.
 _Bindings = Mapping[Any, Any]
@@ -71,22 +78,27 @@ def bound_fields(record: Any) -> list[RecordField]:
     return [field._replace(annotation=substituted(field.annotation, bindings)) for field in fields]
 
 
-def annotations_within(of: Any) -> tuple[tuple[str, Any], ...]:
-    """Return every annotation within a type with its path, innermost first, except plain scalars."""
+def annotations_within(of: Any, retired_by: int = 0) -> tuple[tuple[str, Any], ...]:
+    """Return every annotation within a type with its path, innermost first, except plain scalars.
+
+    It leaves out what the version `retired_by` has retired.
+    """
     try:
         hash(of)
     except TypeError:  # metadata in `Annotated` need not be hashable
-        return _walk.__wrapped__(of)
-    return _walk(of)
+        return _walk.__wrapped__(of, retired_by)
+    return _walk(of, retired_by)
 
 
 @lru_cache(maxsize=1024)
-def _walk(of: Any) -> tuple[tuple[str, Any], ...]:
+def _walk(of: Any, retired_by: int) -> tuple[tuple[str, Any], ...]:
     seen: set[object] = set()
 
     def visit(part: Any, path: str, depth: int) -> Iterator[tuple[str, Any]]:
         origin = get_origin(part) or part
         if depth > _MAX_DEPTH or (isinstance(part, type) and part in _LEAVES):
+            return
+        if retired_by and retired_of(part) <= retired_by:
             return
         if is_record(origin) or hasattr(origin, "__value__"):  # only these can be recursive
             key = (origin, repr(get_args(part)))

@@ -103,8 +103,11 @@ class RecordField(NamedTuple):
         if self.factory is NODEFAULT:
             return self.default
         value = self.factory()
+        differs = value != self.factory()
+        if type(differs) is not bool:  # An array compares each item.
+            raise TypeError(f"the default of the field `{self.name}` cannot be compared; use None")
         # Two readings of a clock can be equal.
-        if isinstance(value, date | time) or value != self.factory():
+        if differs or isinstance(value, date | time):
             raise TypeError(
                 f"the default of the field `{self.name}` would differ between nodes; give it a "
                 "constant default, such as None"

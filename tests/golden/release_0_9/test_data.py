@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from mosaik import GroupTerminated
 from mosaik.coordination import watch
-from mosaik.errors import CodecError, StorageMismatch
+from mosaik.errors import CodecError, GroupMismatch, StorageMismatch
 from mosaik.groups.runtime import old_log
 from mosaik.machines import Counter
 from mosaik.machines.evaluation.old_snapshot import convert
@@ -59,6 +59,22 @@ async def test_snapshot_of_a_machine_keeps_state_events_and_timers_and_runs_no_h
         assert hooks == ["migrate", "new cluster"]
         assert ticks > 1
         await until(lambda: group._running.activity.counters.snapshots_taken)
+
+
+async def test_converted_machine_refuses_code_that_would_hide_an_attribute() -> None:
+    async with running("depot", Depot()) as (_, group):
+        await asyncio.sleep(1)
+        await group.snapshot()
+    with patch.dict(Depot.__annotations__):
+        del Depot.__annotations__["names"]
+
+        class Edited(Depot):
+            pass
+
+    with pytest.raises(GroupTerminated, match="names was removed or renamed") as error:
+        async with running("depot", Edited()):
+            pass
+    assert isinstance(error.value.__cause__, GroupMismatch)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ import msgspec
 import pydantic
 import pytest
 
-from mosaik import Machine, Rejected, Retired, Since, command, query
+from mosaik import Machine, Rejected, Retired, Since, Table, command, query
 from mosaik.errors import CodecError, CommandFailed, ConfigError, GroupMismatch, Offline
 from mosaik.machines.declarations.row_schema import RowSchema
 from mosaik.testing import MachineHarness
@@ -289,3 +289,115 @@ def test_changed_default_of_a_field_that_rows_leave_out_is_refused() -> None:
     old, new = (make_dataclass("Entry", [("a", Annotated[int, Since(2)], it)]) for it in (0, 1))
     with pytest.raises(ConfigError, match=r"default of Store\.Entry\.a"):
         MachineHarness(storing(old, list, 2)).restart(storing(new, list, 2))
+
+
+def record(name: str, *fields: Any) -> Any:
+    return make_dataclass(name, [("a", int), *fields], frozen=True)
+
+
+MARKED_FIELD = record("Entry", ("b", Annotated[int, Since(2)], 0))
+LETTERS = enum.Enum("Kind", {"A": "a", "B": "b"})
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "named"),
+    [
+        (MARKED_FIELD, record("Entry", ("b", int, 9)), "default of Store.Entry.b"),
+        (MARKED_FIELD, record("Entry", ("b", int)), "Entry.b was changed"),
+        (MARKED_FIELD, record("New", ("b", Annotated[int, Since(2)], 9)), "default of Store.New.b"),
+        (record("Done") | record("Failed"), record("Done"), "class Failed"),
+        (record("Done") | record("Failed"), record("Failed"), "class Done"),
+        (Narrow, Other, "class Entry"),
+        (LETTERS, enum.Enum("Kind", {"A": "b", "B": "a"}), "Kind.A = 'a'"),
+        (LETTERS, enum.Enum("Kind", {"A": "a"}), "Kind.B = 'b'"),
+    ],
+)
+def test_code_that_would_misread_rows_is_refused(old: Any, new: Any, named: str) -> None:
+    with pytest.raises(ConfigError, match=named):
+        MachineHarness(storing(old, list, 2)).restart(storing(new, list, 3))
+
+
+def test_enum_may_change_its_base_unless_it_is_a_key() -> None:
+    def counting(key: Any) -> Any:
+        class Counts(storing(int, int)):
+            counts: dict[key, int] = {}
+
+        return Counts
+
+    texts = enum.StrEnum("Kind", {"A": "a", "B": "b"})
+    MachineHarness(storing(LETTERS, list)).restart(storing(texts, list))
+    with pytest.raises(ConfigError, match="from Enum to str"):
+        MachineHarness(counting(LETTERS)).restart(counting(texts))
+
+
+@pytest.mark.parametrize(
+    ("second", "third", "expected"),
+    [
+        (Wide, record("Entry", ("b", int, 9)), "Entry(a=1, b=0)"),
+        (record("New"), record("New") | Narrow, "New(a=1)"),
+    ],
+)
+def test_migrated_row_keeps_its_meaning_under_later_code(
+    second: Any, third: Any, expected: str
+) -> None:
+    code = storing(Narrow, lambda: Narrow(1))
+    harness = MachineHarness(code)
+    harness.execute(code.store())
+    for version, of in enumerate((second, third), 2):
+        harness.restart(storing(of, list, version))
+        harness.upgrade()
+        assert repr(harness.machine.rows[0]) == expected
+
+
+def test_migration_by_later_code_adds_no_field_that_its_version_lacks() -> None:
+    code = storing(Narrow, lambda: Narrow(1))
+    harness = MachineHarness(code)
+    harness.execute(code.store())
+    harness.restart(storing(Wide, list, 3))
+    harness.upgrade(2)
+    harness.restart(storing(Narrow, list, 2))
+    assert harness.machine.rows == {0: Narrow(1)}
+
+
+@pytest.mark.parametrize("container", [dict, Table])
+def test_migration_moves_mutable_values_out_of_a_retired_attribute(container: Any) -> None:
+    class Renamed(storing(Narrow, lambda: Narrow(1)), version=2):
+        rows: Annotated[dict[int, Narrow], Retired(2)] = {}
+        entries: container[int, Narrow] = {}
+
+        def migrate(self, version: int) -> None:
+            self.entries = self.rows
+
+    harness = MachineHarness(Renamed, version=1)
+    harness.execute(Renamed.store())
+    harness.upgrade()
+    assert (harness.machine.rows, harness.machine.entries) == ({}, {0: Narrow(1)})
+
+
+def test_class_is_deleted_with_the_retired_field_that_named_it() -> None:
+    marked = record("Entry", ("b", Annotated[Other | None, Retired(2)], None))
+    code = storing(marked, lambda: marked(1, Other(2)), 2)
+    harness = MachineHarness(code, version=1)
+    harness.execute(code.store())
+    harness.upgrade()
+    harness.restart(storing(Narrow, list, 2))
+    assert harness.machine.rows == {0: Narrow(1)}
+
+
+def test_field_of_a_key_cannot_be_retired() -> None:
+    key = record("Key", ("b", Annotated[int, Retired(2)], 0))
+    with pytest.raises(ConfigError, match="could merge entries"):
+        storing(dict[key, int], list, 2)
+
+
+def test_default_that_becomes_another_class_of_its_union_is_refused() -> None:
+    opened, closed = record("Open"), record("Closed")
+
+    def door(default: Any) -> Any:
+        class Door(storing(int, int)):
+            state: opened | closed = default
+
+        return Door
+
+    with pytest.raises(ConfigError, match=r"default of Door\.state"):
+        MachineHarness(door(opened(1))).restart(door(closed(1)))

@@ -1,15 +1,15 @@
 """Classes that `register_type` adds."""
 
 import io
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address
-from typing import Any
+from typing import Annotated, Any
 
 import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from mosaik import Machine, Rejected, command, query
+from mosaik import Machine, Rejected, Since, command, query
 from mosaik.coordination import watch
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import register_type
@@ -89,3 +89,12 @@ def test_registered_value_is_base64_in_json() -> None:
 def test_register_type_refuses_what_has_an_encoding_or_is_no_class(cls: Any) -> None:
     with pytest.raises(ConfigError):
         register_type(cls, encode=bytes, decode=cls)
+
+
+def test_array_as_default_of_a_later_field_is_refused_with_a_remedy() -> None:
+    @dataclass
+    class Item:
+        vector: Annotated[Vector, Since(2)] = field(default_factory=lambda: np.zeros(2))
+
+    with pytest.raises(ConfigError, match="cannot be compared; use None"):
+        type("Items", (Sums,), {"__annotations__": {"items": list[Item]}, "items": []}, version=2)

@@ -216,9 +216,7 @@ class Activation:
         return is_running and is_caught_up and not is_pending
 
     def _is_recorded(self) -> bool:
-        """Return False if the log predates version records or this machine, and so lacks its schema."""
-        record = self._applier.machine_record
-        return self._code.describes(record) or not self._code.schemas[record.version - 1]
+        return not self._code.can_complete(self._applier.machine_record)
 
     def check_forwarded(self, payloads: Sequence[bytes]) -> None:
         """At the leader, raise `CodecError` for a command that is certainly too new.

@@ -16,6 +16,7 @@ from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.hard_state import LOG_FORMAT
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
+    ROW_SCHEMA,
     MachineRecord,
     Schema,
     describe_changed_default,
@@ -70,6 +71,13 @@ class MachineCode:
     def describes(self, record: MachineRecord) -> bool:
         """Return True if the record has a schema, and it is not that of a machine before a rebind."""
         return record.signature == self._signature and bool(record.schema)
+
+    def can_complete(self, record: MachineRecord) -> bool:
+        """Return True if a record lacks a schema of commands or of rows that this code can supply."""
+        if not self.describes(record):
+            return bool(self.schemas[record.version - 1])
+        has_rows = self._runner is not None and record.version == self.version
+        return has_rows and all(path != ROW_SCHEMA for path, _ in record.types)
 
     def require_version(self, version: int, where: str) -> None:
         """Raise `GroupMismatch` unless this code implements a version that is in force ``where``."""
