@@ -28,6 +28,9 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     ):
         pytest.skip("needs git, and a clone with the history back to 0.9.0")
     shutil.unpack_archive("old.zip")
+    # The installed entry points are those of this release.
+    with Path("mosaik/storage/backends/sql/sqlite_store.py").open("x") as module:
+        module.write("from .sqlite import sqlite as SqliteLogStore\n")
     return tmp_path / "mosaik"
 
 
