@@ -233,6 +233,7 @@ async def _records(version: _Version) -> _Figures:
         restarted = await start(at)
         await restarted.request("online", timeout=60)
         figures["Restart from the snapshot, without imports, CPU ms"] = await _cpu([restarted])
+        figures["Memory after that restart, MiB"] = resident_mib(restarted.pid)
         for kind in "mutable", "frozen", "numbers":
             if kind != "mutable":
                 await restarted.request("open", kind=kind, timeout=300)

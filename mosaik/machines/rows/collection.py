@@ -181,8 +181,12 @@ class Collection:
             self._leaves.append(_Leaf(self._owner, places[part], keys[part], values[part]))
             self.count += len(self._leaves[-1].places)
         if self.is_indexed:
-            for key, place in zip(keys, places, strict=True):
-                self._index(key, place)
+            # As `_index` does. Its three calls per row would be most of the time of a restore.
+            identities = map(_identity, keys) if self.has_encoded_keys else keys
+            own = self._own_shards.get
+            for identity, place in zip(identities, places, strict=True):
+                shard = own(hash(identity) % _SHARDS) or self._own_shard(identity)
+                shard[identity] = place
 
     def release(self) -> None:
         """Free the rows in small steps, between which other threads can run. Use nothing afterwards."""
