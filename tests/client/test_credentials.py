@@ -34,6 +34,7 @@ from mosaik.groups.clients import admission, operator_protocol, wire
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Kind, Outcome, Reply, Request
 from mosaik.groups.credential import claims_codec
+from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
 from mosaik.machines import Counter
 from mosaik.machines.declarations.schedule import CancelTimer, FireTimer
 from mosaik.primitives import access
@@ -413,6 +414,24 @@ async def test_command_behind_a_revocation_in_the_log_is_not_applied(has_session
 
 
 @pytest.mark.slow
+async def test_retry_of_an_applied_command_is_not_denied_after_a_revocation() -> None:
+    async with member(Audit()) as node:
+        running = node.group._running
+        first, second = (stamp("web") + in_session(node, sequence) for sequence in (1, 2))
+        applied = await running.requests.execute(None, first)
+        await revoke(node, "web")
+        retry = await running.requests.execute(None, first)
+        assert retry.result == CachedResult(int(applied), 1)
+        with pytest.raises(PermissionDenied, match="is revoked"):
+            await running.requests.execute(None, second)
+        assert await node.group.query(Audit.visitors()) == ["web"]
+
+        table = running.host.applier.sessions
+        header = SessionHeader(SessionOp.COMMAND, 42, table.epoch - 1, 1, 1, caller="web")
+        table.start_cluster(0)  # This ends the session, so the outcome is no longer known.
+        assert table.admit(header, 0, 0) is Skipped.NO_SESSION
+
+
 async def test_member_that_missed_a_revocation_refuses_the_changes_of_an_operator(
     trio: Trio,
 ) -> None:

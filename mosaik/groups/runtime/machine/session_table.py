@@ -24,7 +24,7 @@ commands hold `MAX_RESULT_BYTES`. The expected sequence number stays, so its com
 
 **Callers.** A session belongs to the caller that began it, and each caller has its own idempotency keys.
 The table also holds the `Access` record. It refuses the entries of a revoked caller, which a member
-that has not applied the revocation may still propose.
+that has not applied the revocation may still propose. A duplicate keeps its first outcome.
 
 `admit` and `record` handle a group of consecutive commands at once. The table does not depend on how
 entries are grouped.
@@ -212,7 +212,7 @@ class SessionTable:
         After None, the rest of its group must be applied too, and `record` must follow.
         """
         if header.caller and (refusal := self.access.refusal(header.caller)) is not None:
-            return refusal
+            return self._refuse(header, index, refusal)
         if header.op is SessionOp.ACCESS:
             with suppress(
                 CodecError
@@ -239,12 +239,8 @@ class SessionTable:
             return CachedResult(index, None)
         if (age := session.expected - header.sequence) < 0:
             return Skipped.OUT_OF_ORDER
-        if age > len(session.results):
-            return CachedResult(index, UnavailableResult(b""))
         if age:
-            cached = session.results[-age]
-            result = self.codec.decode(cached) if isinstance(cached, bytes) else cached
-            return CachedResult(session.indices[-age], result)
+            return self._recall(session, age, index)
         known = self.keys.find(scoped_key(header), time_ms) if header.key else None
         if known is None:
             return None
@@ -257,6 +253,28 @@ class SessionTable:
             )
         self._cache(session, [outcome.applied_at], [encoded], len(encoded))
         return outcome
+
+    def _refuse(self, header: SessionHeader, index: int, refusal: Rejected) -> object:
+        """Return the outcome of a revoked caller's entry, and change nothing.
+
+        A refusal says that the command had no effect, which is false if an earlier attempt was applied.
+        """
+        if header.op is not SessionOp.COMMAND:
+            return refusal
+        session = self._sessions.get(header.session)
+        if session is None:
+            return Skipped.NO_SESSION if header.epoch < self._horizon else refusal
+        if session.caller == header.caller and header.sequence < session.expected:
+            return self._recall(session, session.expected - header.sequence, index)
+        return refusal
+
+    def _recall(self, session: Session, age: int, index: int) -> CachedResult:
+        """Return the outcome of a duplicate. The session's latest command has the age 1."""
+        if age > len(session.results):
+            return CachedResult(index, UnavailableResult(b""))
+        cached = session.results[-age]
+        result = self.codec.decode(cached) if isinstance(cached, bytes) else cached
+        return CachedResult(session.indices[-age], result)
 
     def record(
         self,
