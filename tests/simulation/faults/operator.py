@@ -155,7 +155,10 @@ class Operator:
 
     def _require_not_member(self, node: SimNode, replica: Replica, cluster_id: bytes) -> None:
         """Require that the latest committed configuration does not contain a replica that has left."""
-        committed = self._world.ledger.cluster(cluster_id).committed
+        cluster = self._world.ledger.cluster(cluster_id)
+        if cluster.abandoned_for is not None:
+            return  # A committed `ABANDON` entry ends every membership, without a new configuration.
+        committed = cluster.committed
         latest = next((each for each in reversed(committed) if each.kind is EntryKind.CONFIG), None)
         self._world.require(
             latest is None or configuration_codec.decode(latest.payload).find(replica) is None,
