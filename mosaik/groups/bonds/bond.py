@@ -27,8 +27,6 @@ from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
-__all__ = ["Bond", "BondEvent", "BondTable", "BondTermination", "Bonds", "PartialMessage"]
-
 
 class PartialMessage(NamedTuple):
     """A local event, never sent on the wire: a part of a large message has arrived."""

@@ -51,11 +51,12 @@ from mosaik.errors import (
 )
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.admission import NO_TICKET, Admission
-from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
+from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable
 from mosaik.groups.bonds.comparison import Comparisons
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.dialer import MAX_BACKOFF, MIN_BACKOFF, BondPacer, DialLimit, PeerSearch
 from mosaik.groups.bonds.handshake import BondKeys, Handshake, HandshakeFailed
+from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.statuses import PeerStatuses

@@ -59,8 +59,9 @@ from mosaik.errors import (
     ProtocolViolation,
     StorageError,
 )
-from mosaik.groups.bonds.bond import Bond, BondEvent, BondTermination, PartialMessage
+from mosaik.groups.bonds.bond import Bond, BondEvent, PartialMessage
 from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
+from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.quiescence import Quiescence, has_quorum
 from mosaik.groups.bonds.wire import (

@@ -12,7 +12,8 @@ from weakref import WeakKeyDictionary
 
 from mosaik.consensus import Event, EventKind, View
 from mosaik.errors import ClusterLost, GroupTerminated
-from mosaik.groups.bonds.bond import Bond, BondTable, BondTermination
+from mosaik.groups.bonds.bond import Bond, BondTable
+from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.activity import Activity, IndexTimer
 from mosaik.primitives.ids import PeerId, short

@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from mosaik.errors import ProtocolViolation
 from mosaik.groups import ConsensusConfig, GroupConfig, GroupKey
-from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable, BondTermination
+from mosaik.groups.bonds.bond import Bond, BondEvent, BondTable
+from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import RepairRequest, RepairResponse

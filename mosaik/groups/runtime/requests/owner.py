@@ -11,7 +11,8 @@ from typing import Any, Final
 
 from mosaik.consensus import Accepted, Done, Input, ReadReady, ReadRequest, Refused
 from mosaik.errors import ClusterLost, GroupTerminated, MosaikError, Offline, OutcomeUnknown
-from mosaik.groups.bonds.bond import Bond, BondTermination
+from mosaik.groups.bonds.bond import Bond
+from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.results import Pending, QueryResultAt
 from mosaik.groups.runtime.machine.host import MachineHost
