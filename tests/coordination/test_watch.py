@@ -11,7 +11,14 @@ import pytest
 
 from mosaik.coordination import KV, Delete, Event, Lock, Put, Watch, watch
 from mosaik.coordination.target import execute
-from mosaik.errors import Compacted, ConfigError, GroupTerminated, QueryOffline, Rejected
+from mosaik.errors import (
+    CommandFailed,
+    Compacted,
+    ConfigError,
+    GroupTerminated,
+    QueryOffline,
+    Rejected,
+)
 from mosaik.machines import Counter, KeyValue, Machine, command
 from mosaik.machines.events import EventHistory, EventRequest
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
@@ -223,16 +230,17 @@ class Notes(Machine, name="notes"):
 
 
 @pytest.mark.slow
-def test_emit_accepts_any_key_and_size_and_watchers_miss_nothing() -> None:
+def test_emit_of_too_much_fails_its_command_and_watchers_miss_nothing() -> None:
     with simulated(Notes) as cluster:
         node = cluster.followers[0]
         group = cluster.group(node)
         cluster.run(node, execute(group, Notes.write("\0first", 2 << 20)))
         events = watch(group, type=bytes, since=0)
         assert cluster.run(node, take(events, 1)) == [Event(1, "\0first", bytes(2 << 20))]
-        assert cluster.run(node, execute(group, Notes.write("huge", 19 << 20))) == 2
-        with pytest.raises(Compacted):
-            cluster.run(node, take(events, 1))
+        with pytest.raises(CommandFailed, match="several commands"):
+            cluster.run(node, execute(group, Notes.write("huge", 19 << 20)))
+        cluster.run(node, execute(group, Notes.write("next", 1)))
+        assert cluster.run(node, take(events, 1)) == [Event(2, "next", bytes(1))]
 
 
 @pytest.mark.slow

@@ -36,9 +36,10 @@ class JournalV2(Journal, version=2):
 
 
 class Faulty(Journal):
-    @command
-    def append(self, number: int) -> None:
-        self.numbers.append(-number)
+    """Loses the effects of every command. Its own code could not make it differ."""
+
+    def __init__(self) -> None:
+        vars(self._mosaik_runner)["apply"] = id
 
 
 async def write() -> None:

@@ -22,7 +22,7 @@ import msgspec
 import pytest
 
 import mosaik
-from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, tickets
+from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, Table, tickets
 from mosaik.coordination import Key, Put, Range, Transaction
 from mosaik.discovery import Catalog, DiscoveryConfig
 from mosaik.groups import AppliedRange
@@ -60,6 +60,7 @@ SAMPLES: dict[Any, Any] = {
         AppliedRange(5, 6, [1, 2]),
         ConsensusConfig(heartbeat_interval=0.25, bootstrap_expect=3).deprioritize_leadership(),
         DiscoveryConfig(),
+        Table[tuple[str, int], list[int]]({("b", 1): [2], ("a", 2): [1]}),
         Put("key", b"value", ttl=3),
         Transaction((Key("key").exists,), (Range("key"),)),
         Since(2),

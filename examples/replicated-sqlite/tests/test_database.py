@@ -8,7 +8,7 @@ import pytest
 from observed import Observed
 from replicated_sqlite import Result, Sql
 
-from mosaik import Cursor
+from mosaik import Cursor, Operator
 from mosaik.machines import ApplyContext
 from mosaik.testing import Cluster, ClusterNode, assert_replicas_agree, assert_snapshot_equivalent
 
@@ -57,6 +57,10 @@ async def test_killed_nodes_continue_without_replay(cluster: Cluster) -> None:
         await cluster.wait_online()
         await execute(cluster, CREATE)
         await prune(cluster)
+        # Otherwise a snapshot could fall due at the restart, and be sent to the last node that starts.
+        for node in cluster.nodes:
+            async with Operator.from_config(node.data_dir.with_suffix(".toml")) as operator:
+                await operator.snapshot(node.peer)
         await execute(cluster, INSERT, 3)
 
         await cluster.kill()

@@ -43,6 +43,12 @@ def machine_of(group: AnyGroup) -> Any:
     return group._running.machine
 
 
+def tamper(group: AnyGroup, **attributes: object) -> None:
+    """Change the rows of one member's `Machine`, as a fault of its memory would."""
+    runner = machine_of(group)._mosaik_runner
+    runner.rows = runner.rows_with(attributes)
+
+
 class Cluster:
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -233,7 +239,7 @@ class Stock(Machine, name="stock"):
 @pytest.mark.slow
 async def test_command_that_only_fenced_state_accepts_stops_no_member(cluster: Cluster) -> None:
     odd, healthy, _ = await cluster.form(Stock(), Stock(), Stock())
-    vars(machine_of(odd))["count"] = 5
+    tamper(odd, count=5)
     await until(lambda: is_fenced(odd) and not odd.is_leader)
     for _ in range(2):
         with pytest.raises(errors.CommandFailed):
@@ -354,13 +360,13 @@ async def test_upgrade_that_extends_emitted_record_fences_no_member(cluster: Clu
     await cluster.form(shop(1), shop(1), shop(1))
     groups = cluster.groups
     await groups[0].execute(machine_of(groups[0]).__class__.place())
-    await groups[0].snapshot()  # The others will emit the event again, with the new code.
+    await groups[0].snapshot()  # The others will take the event from their logs.
     for n in range(3):
         await cluster.stop(n)
         await (await cluster.start(n, shop(2))).when().online()
     await asyncio.sleep(2)
     assert not any(map(is_fenced, groups.values()))
-    vars(machine_of(groups[0]))["count"] = 5
+    tamper(groups[0], count=5)
     await until(lambda: is_fenced(groups[0]))
 
 
@@ -395,5 +401,5 @@ async def test_restored_member_with_stored_constant_is_fenced_only_for_other_val
     await asyncio.gather(*(it.snapshot() for it in groups.values()))
     await asyncio.sleep(2)
     assert not any(map(is_fenced, groups.values()))
-    machine_of(groups[0]).plans[1] = Plan(["other"])
+    tamper(groups[0], plans={1: Plan(["other"]), 2: FREE})
     await until(lambda: is_fenced(groups[0]))
