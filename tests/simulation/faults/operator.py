@@ -114,12 +114,17 @@ class Operator:
         if leader is None or leader.core is None:
             return
         cluster, term = self._world.ledger.cluster(leader.cluster_id), leader.core.view.term
-        if self._request(
-            leader,
-            "transfer",
-            lambda group: group.transfer_leadership(),
-            lambda: any(later > term for later in cluster.leaders),
-        ):
+
+        def has_moved() -> bool:
+            if any(later > term for later in cluster.leaders):
+                return True
+            # An empty cluster may be abandoned during the call. Its successor starts at term 1.
+            current = self._world.ledger.cluster(leader.cluster_id)
+            return current is not cluster and any(
+                each.replica.peer != leader.replica.peer for each in current.leaders.values()
+            )
+
+        if self._request(leader, "transfer", lambda group: group.transfer_leadership(), has_moved):
             record()
 
     def leave(self, record: Callable[[], None]) -> None:
