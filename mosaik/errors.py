@@ -17,6 +17,7 @@ MosaikError
 │   │   └── StorageLost           the connection to the database server was lost
 │   ├── SnapshotUnavailable       a snapshot is missing, or its store cannot be used
 │   ├── InvalidSnapshot           a snapshot is corrupt, truncated, foreign or too new
+│   ├── NotRetained               an index or a time is outside the retained history
 │   └── StorageClosed             the store was used after close()
 ├── NetworkError                  communication failed, or the listen address is unavailable
 │   ├── DialError                 a connection could not be established
@@ -87,6 +88,7 @@ __all__ = [
     "LockUnavailable",
     "MosaikError",
     "NetworkError",
+    "NotRetained",
     "Offline",
     "OutOfRange",
     "OutcomeUnknown",
@@ -235,6 +237,20 @@ class SnapshotUnavailable(StorageError):
 
 class InvalidSnapshot(StorageError):
     """A snapshot is corrupt, truncated, from another group, or in a newer format. It was not used."""
+
+
+class NotRetained(StorageError):
+    """An index or a time is outside the history that a member or a backup retains.
+
+    Attributes:
+        first: The lowest index whose state is retained.
+        last: The highest such index.
+    """
+
+    def __init__(self, message: str, *, first: int = 0, last: int = 0) -> None:
+        super().__init__(message)
+        self.first = first
+        self.last = last
 
 
 class StorageClosed(StorageError):

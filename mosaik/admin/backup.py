@@ -50,6 +50,7 @@ def back_up_store(
     data_dir: Path | None = None,
     snapshots: str | None = None,
     salvage: bool = False,
+    history: bool = False,
     progress: ProgressTracker = no_progress,
 ) -> BackupResult:
     """Write all logs of a stopped node, with their snapshots, to a backup. Blocks.
@@ -57,7 +58,10 @@ def back_up_store(
     ``target`` is a new file, or a directory in which to create one.
     With ``salvage``, a corrupt log is backed up to its first corrupt entry instead of failing.
     Later entries are omitted even if they were acknowledged.
+    With ``history``, each log gets its oldest usable snapshot instead of the newest, or none if it is whole.
     """
+    if salvage and history:
+        raise ConfigError("--salvage starts at the newest snapshot; omit it, or omit --history")
     with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as store:
         files = SnapshotFiles(url, data_dir, snapshots, store.shared.keys)
         redacted = store.describe().url
@@ -67,9 +71,9 @@ def back_up_store(
         else:
             logs = [(read_header(each, log := store.log(each)), log) for each in store.logs()]
             require_finished([header for header, _ in logs], redacted)
+            find = files.find_oldest if history else files.find_usable
             logs = [
-                (msgspec.structs.replace(header, snapshot=files.find_usable(log)), log)
-                for header, log in logs
+                (msgspec.structs.replace(header, snapshot=find(log)), log) for header, log in logs
             ]
         headers = [header for header, _ in logs]
         if not headers:

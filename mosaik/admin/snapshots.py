@@ -123,8 +123,7 @@ class SnapshotFiles:
         except SNAPSHOT_ERRORS as error:
             name = f"group {short(identity.group)}"
             for ref in reversed(self.list_valid(identity)):
-                is_ours = ref.metadata.cluster_id == log.hard_state.cluster_id
-                if is_ours and has_entry(log, ref.last_included):
+                if _continues(log, ref):
                     warn(f"{name}: {error}. Using the snapshot {ref.name} instead")
                     return ref
             if not pruned:
@@ -136,6 +135,13 @@ class SnapshotFiles:
                 f"the entries of {name} up to {pruned} exist only in its snapshot: {error}{remedy}"
             ) from error
         return recorded
+
+    def find_oldest(self, log: GroupLog[Any]) -> SnapshotRef | None:
+        """Like `find_usable`, but return the oldest such snapshot, or None if the log is not pruned."""
+        if not log.last_pruned.index:
+            return None
+        usable = (ref for ref in self.list_valid(log.identity) if _continues(log, ref))
+        return next(usable, None) or self.find_usable(log)
 
     def require_writable(self, identity: LogIdentity) -> None:
         """Fail early if the store is unknown or unreachable, or its node could not read new files."""
@@ -274,6 +280,11 @@ def has_entry(log: GroupLog[Any], log_id: LogId) -> bool:
     except CorruptEntry:
         return False
     return entry is not None and LogId(entry.term, entry.index, entry.checksum) == log_id
+
+
+def _continues(log: GroupLog[Any], ref: SnapshotRef) -> bool:
+    is_ours = ref.metadata.cluster_id == log.hard_state.cluster_id
+    return is_ours and has_entry(log, ref.last_included)
 
 
 def run_blocking(function: Callable[[], Awaitable[T]]) -> T:

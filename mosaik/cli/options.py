@@ -98,6 +98,9 @@ group_access_option: Final = click.option(
 group_option: Final = click.option(
     "--group", metavar="NAME|ID", callback=_group_id, help=GROUP_HELP
 )
+history_option: Final = click.option(
+    "--history", is_flag=True, help="Include all retained history, for `log restore --until`."
+)
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 #: Without the option, the environment or the configuration file decides.
 snapshots_option: Final = click.option(

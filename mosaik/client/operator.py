@@ -178,6 +178,7 @@ class Operator:
         target: str | os.PathLike[str],
         member: PeerId | str | None = None,
         *,
+        history: bool = False,
         on_progress: Callable[[int], None] | None = None,
     ) -> tuple[str, int]:
         """Fetch a backup from a running member; see `Group.backup` for its content and errors.
@@ -188,6 +189,7 @@ class Operator:
         Args:
             target: A new file on this host, or a directory in which to create one.
             member: The member to read from, as for `status`.
+            history: Start at the oldest state that the member retains, instead of its newest snapshot.
             on_progress: Called with the number of bytes written since the previous call.
 
         Returns:
@@ -199,7 +201,7 @@ class Operator:
         contact = await self._find(member)
         blocks = verify_stream(self._read_blocks(contact), f"from {contact.address}")
         try:
-            contact.link.send(_encode(contact, operations.TakeBackup()))
+            contact.link.send(_encode(contact, operations.TakeBackup(history)))
             async with aclosing(blocks):
                 path = await asyncio.to_thread(backup_path, target, contact.link.remote)
                 size = await write_backup(path, blocks, on_progress)

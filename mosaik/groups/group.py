@@ -405,12 +405,17 @@ class Group(Generic[C, Q, R]):
         inventory = self._running.snapshots.require_inventory()
         return snapshot_report(await self._running.snapshots.take(), inventory.archive.store.url)
 
-    async def backup(self, path: str | os.PathLike[str]) -> int:
+    async def backup(self, path: str | os.PathLike[str], *, history: bool = False) -> int:
         """Write the newest snapshot and the committed log to a new file at ``path``, while the group runs.
 
         The backup holds every command that was acknowledged before the call. If a majority of a
         volatile group has lost the log, the backup holds this node's whole log instead. Restore it
         with ``mosaik log restore``. If the node has an encryption key, the file is encrypted with it.
+
+        Args:
+            path: The file to create.
+            history: Start at the oldest state that this node retains, so that the backup can be
+                restored to any point since; see `SnapshotPolicy`.
 
         Returns:
             The size of the file in bytes.
@@ -423,7 +428,7 @@ class Group(Generic[C, Q, R]):
             SnapshotUnavailable, InvalidSnapshot: The node's snapshot is missing or corrupt.
         """
         require_loop(self._loop, self)
-        async with aclosing(stream_group(self._running)) as pieces:
+        async with aclosing(stream_group(self._running, history)) as pieces:
             return await write_backup(Path(path), pieces)
 
     async def upgrade(self) -> int:

@@ -4,7 +4,7 @@ import click
 
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import Exit, with_operator
-from mosaik.cli.options import json_option
+from mosaik.cli.options import history_option, json_option
 from mosaik.cli.output import (
     QUARANTINED,
     format_components,
@@ -156,8 +156,11 @@ def _details(group: GroupReport) -> list[tuple[str, object]]:
 @with_operator
 @click.argument("file", type=click.Path())
 @click.option("--member", metavar="PEER", help="Read from this member.  [default: the leader]")
+@history_option
 @json_option
-async def backup(operator: Operator, file: str, member: str | None, as_json: bool) -> None:
+async def backup(
+    operator: Operator, file: str, member: str | None, history: bool, as_json: bool
+) -> None:
     """Back up a running group to FILE.
 
     The member keeps serving while it sends its snapshot and committed entries, which are verified as they
@@ -168,7 +171,7 @@ async def backup(operator: Operator, file: str, member: str | None, as_json: boo
     log restore`.
     """
     with progress_bar("backing up", None, "bytes") as count:
-        target, size = await operator.backup(file, member, on_progress=count)
+        target, size = await operator.backup(file, member, history=history, on_progress=count)
     print_result({"file": target, "bytes": size}, f"{target}: {format_size(size)}", as_json=as_json)
 
 

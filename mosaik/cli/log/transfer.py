@@ -14,6 +14,7 @@ from mosaik.cli.options import (
     encryption_option,
     group_access_option,
     group_id_of,
+    history_option,
     json_option,
     snapshots_option,
     yes_option,
@@ -98,10 +99,17 @@ def copy(
 @click.option(
     "--salvage", is_flag=True, help="Back up a corrupt log up to its first corrupt entry."
 )
+@history_option
 @encryption_option
 @json_option
 def backup(
-    url: str, file: str, data_dir: Path | None, snapshots: str | None, salvage: bool, as_json: bool
+    url: str,
+    file: str,
+    data_dir: Path | None,
+    snapshots: str | None,
+    salvage: bool,
+    history: bool,
+    as_json: bool,
 ) -> None:
     """Back up all logs in the store at URL, with their snapshots, to FILE.
 
@@ -118,6 +126,7 @@ def backup(
         data_dir=data_dir,
         snapshots=snapshots,
         salvage=salvage,
+        history=history,
         progress=progress_bar,
     )
     total = sum(log.count for log in logs)

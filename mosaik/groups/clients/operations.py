@@ -136,13 +136,15 @@ class Reconfigure(_Operation, frozen=True, tag=5):
 
 
 class TakeBackup(_Operation, frozen=True, tag=6):
-    """Send a backup of the member's snapshot and committed entries."""
+    """Send a backup of the member's snapshot and committed entries; see `Group.backup`."""
+
+    history: bool = False
 
     # The backup confirms the commit index itself, except in a cluster that has lost its log.
     needs_quorum: ClassVar[bool] = False
 
     async def run(self, running: RunningGroup) -> AsyncGenerator[bytes, None]:
-        return stream_group(running)
+        return stream_group(running, self.history)
 
 
 class ListTimers(_Operation, frozen=True, tag=7):

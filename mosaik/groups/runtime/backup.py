@@ -4,7 +4,8 @@ A backup holds the log up to an applied index that covers the commit index at it
 changes, so it can be read in slices on the store's thread, between the node's writes, and still be
 consistent.
 
-If the node has a snapshot, the backup holds the newest one and the entries after it. Both are pinned
+If the node has a snapshot, the backup holds the newest one and the entries after it. A backup with
+history starts at the oldest one instead, or at the first entry. The snapshot and the entries are pinned
 while they are read. A pin holds back only a bounded amount of log, so a very slow backup fails.
 """
 
@@ -17,6 +18,7 @@ import msgspec
 from mosaik.errors import CorruptEntry, StorageUnavailable
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.open import OpenedLog, log_id_at
+from mosaik.groups.runtime.snapshots.inventory import Inventory
 from mosaik.groups.runtime.state import FENCED
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.backup.format import (
@@ -52,7 +54,7 @@ async def _wait_for_catch_up(running: RunningGroup) -> None:
         ) from None
 
 
-async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
+async def stream_group(running: RunningGroup, history: bool = False) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a backup of the committed log, or of the whole log if the cluster is lost."""
     _require_not_fenced(running)
     if running.store is None:
@@ -68,7 +70,8 @@ async def stream_group(running: RunningGroup) -> AsyncGenerator[bytes, None]:
     head = BackupHeader.now(opened.describe().url, bytes(running.node.peer), hot=True)
     manager = running.snapshots
     inventory = manager.inventory
-    with nullcontext() if inventory is None else inventory.pin_newest(committed) as snapshot:
+    pin = Inventory.pin_oldest if history else Inventory.pin_newest
+    with nullcontext() if inventory is None else pin(inventory, committed) as snapshot:
         header = await opened.call(lambda: _read_header(opened, committed, snapshot))
         logs = [(header, opened.storage)]
         pieces = stream_backup(

@@ -49,6 +49,7 @@ class Inventory:
     Attributes:
         recorded: The snapshot that the log durably records.
         pruned_index: The index up to which the log is durably pruned.
+        pruning_to: The highest index up to which the core was asked to prune.
         valid: The snapshots from which the log continues and that are not known to be corrupt,
             oldest first.
         has_garbage: True if `delete_unused` may find something to delete.
@@ -68,6 +69,7 @@ class Inventory:
         self._on_changed = on_changed
         self.recorded: SnapshotRef | None = None
         self.pruned_index = 0
+        self.pruning_to = 0
         self.valid: list[SnapshotRef] = []
         self.has_garbage = False
         self._pending: list[SnapshotRef] = []
@@ -91,6 +93,7 @@ class Inventory:
         if recorded is None:  # The log is new or was erased.
             self.valid = []
             self._marks.clear()
+            self.pruning_to = 0
         elif recorded != self.recorded:
             self._add_valid(recorded)
             self._clusters.add(recorded.metadata.cluster_id)
@@ -153,6 +156,17 @@ class Inventory:
         newest = max(local, key=index_of, default=None)
         with self.pin(newest or _START):
             yield newest
+
+    @contextmanager
+    def pin_oldest(self, applied: int) -> Generator[SnapshotRef | None]:
+        """Pin the whole log if it is unpruned. Otherwise do as `pin_newest`, with the oldest snapshot."""
+        start = max(self.pruned_index, self.pruning_to)
+        local = [
+            each for each in (*self._pending, *self.valid) if start <= index_of(each) <= applied
+        ]
+        oldest = min(local, key=index_of, default=None) if start else None
+        with self.pin(oldest or _START):
+            yield oldest
 
     @asynccontextmanager
     async def writing(self) -> AsyncGenerator[None, None]:

@@ -1,0 +1,85 @@
+"""A point in a log's history, named by an index or by a time.
+
+The state *at* a point is the state after the last entry that the point includes. Log time never
+decreases, so a point includes a prefix of the log.
+"""
+
+from datetime import UTC, datetime, timedelta
+from typing import Final, NamedTuple, TypeAlias
+
+from mosaik.errors import ConfigError, NotRetained
+
+#: A log index, or a time with a time zone.
+Point: TypeAlias = int | datetime
+
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+class Moment(NamedTuple):
+    """The index of an entry, and its log time in Unix milliseconds."""
+
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    time_ms: int
+
+    @property
+    def time(self) -> datetime:
+        return _EPOCH + self.time_ms * _MILLISECOND
+
+    def is_after(self, point: Point) -> bool:
+        """Return True if ``point`` does not include this entry."""
+        return self.index > point if isinstance(point, int) else self.time > point
+
+    def __str__(self) -> str:
+        return f"index {self.index} ({format_time(self.time)})"
+
+
+def format_time(time: datetime) -> str:
+    """Return a time in a form that `parse_point` accepts."""
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def parse_point(value: object) -> Point:
+    """Return the point that an index, a `datetime` or the text of either names, or raise `ConfigError`."""
+    point = value
+    if isinstance(value, str):
+        try:
+            point = int(value) if value.isdecimal() else datetime.fromisoformat(value)
+        except ValueError:
+            point = None
+    if isinstance(point, datetime):
+        if point.utcoffset() is None:
+            raise ConfigError(
+                f"the time {value} has no time zone; write {point.isoformat()}Z for UTC, or add an "
+                "offset such as +02:00"
+            )
+        return point
+    if isinstance(point, bool) or not isinstance(point, int) or point < 0:
+        raise ConfigError(
+            f"{value!r:.80} is neither a log index nor a time; use a form such as 1042 or "
+            "2026-03-01T14:30:00Z"
+        )
+    return point
+
+
+def require_retained(point: Point, first: Moment, last: Moment) -> None:
+    """Raise `NotRetained` unless a history from ``first`` to ``last`` has the state at ``point``.
+
+    A time after ``last`` names the last state.
+    """
+    if first.is_after(point):
+        remedy = (
+            "use a backup that is older or was made with --history. To retain more in future, set "
+            "[snapshots] history"
+        )
+    elif isinstance(point, int) and point > last.index:
+        remedy = "use a newer backup"
+    else:
+        return
+    name = f"index {point}" if isinstance(point, int) else format_time(point)
+    raise NotRetained(
+        f"{name} is outside the retained history, which reaches from {first} to {last}; choose a "
+        f"point in that range, or {remedy}",
+        first=first.index,
+        last=last.index,
+    )
