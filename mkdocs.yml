@@ -84,6 +84,7 @@ nav:
           - how-to/deploy.md
           - how-to/runbook.md
           - how-to/administer-a-cluster.md
+          - how-to/inspect-the-state.md
           - how-to/operate-a-node.md
           - how-to/monitor.md
           - how-to/use-the-dashboard.md
@@ -118,6 +119,7 @@ nav:
       - Python API:
           - reference/api/groups.md
           - reference/api/client.md
+          - reference/api/state.md
           - reference/api/network.md
           - reference/api/monitoring.md
           - reference/api/machines.md

@@ -83,6 +83,14 @@ class SnapshotFiles:
         """Read and check a snapshot. Raises one of `SNAPSHOT_ERRORS`."""
         self._run(identity, lambda archive: archive.verify(ref))
 
+    def read_chunks(self, identity: LogIdentity, ref: SnapshotRef) -> list[bytes]:
+        """Return the contents of a snapshot. Raises one of `SNAPSHOT_ERRORS`."""
+
+        async def read(archive: SnapshotArchive) -> list[bytes]:
+            return [chunk async for chunk in archive.read(ref)]
+
+        return self._run(identity, read)
+
     def check(self, log: GroupLog[Any]) -> str:
         """Read the snapshot that a log records, and describe what is wrong with it, or return ""."""
         ref, pruned = log.snapshot, log.last_pruned.index

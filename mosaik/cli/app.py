@@ -49,6 +49,7 @@ _COMMANDS: Final = {
     "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
     "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
     "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
+    "state": ("state", "Show the state of a Machine, and how it came about."),
     "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
     "storage": ("storage", "List and test storage backends."),
     "stream": ("cluster.stream", "List streams and print their items."),

@@ -30,9 +30,9 @@ def parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> 
     return float(match[1]) * _UNITS[match[2]]
 
 
-def group_id_of(group: str) -> str:
+def group_id_of(group: str, config_file: str | None = None) -> str:
     """Return the hex id of the configured group with this name, or else the text itself."""
-    if group in (config := load_config(None, {})).group_names:
+    if group in (config := load_config(config_file, {})).group_names:
         return load_group(config.for_group(group))[0].group_id.hex()
     return group
 

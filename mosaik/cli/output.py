@@ -185,6 +185,8 @@ def format_suspect(first: int, last: int) -> str:
 
 def printable(text: str) -> str:
     """Escape control characters, so that untrusted text cannot send commands to a terminal."""
+    if text.isprintable():
+        return text
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
     )
@@ -238,7 +240,7 @@ def _rich_progress(unit: str) -> Progress | None:
         from rich.console import Console
     except ImportError:
         return None
-    console = Console(stderr=True)
+    console = Console(stderr=True, soft_wrap=True)
     if not console.is_terminal:
         return None
     return progress.Progress(
@@ -249,4 +251,5 @@ def _rich_progress(unit: str) -> Progress | None:
         progress.TimeRemainingColumn(),
         console=console,
         transient=True,
+        redirect_stdout=sys.stdout.isatty(),  # Results for a pipe must not end up beside the bar.
     )

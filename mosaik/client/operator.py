@@ -15,11 +15,15 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
+from contextlib import aclosing, asynccontextmanager, closing
+from datetime import datetime
+from itertools import islice
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
+from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.validation import Seconds, seconds
 from mosaik.client.connection import authenticate
 from mosaik.client.search import MemberSearch, most_specific
@@ -62,11 +66,14 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines.declarations.schedule import check_timer_key
+from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.state import RowChange, State, StateReader
 from mosaik.storage.backup.file import backup_path, write_backup
 from mosaik.storage.backup.format import verify_stream
+from mosaik.storage.backup.point import parse_point
 from mosaik.transport.contract import Link, Transport
 
 if TYPE_CHECKING:
@@ -81,6 +88,8 @@ _RETRY_DELAY: Final = 0.25
 _MAX_INTEGER: Final = 2**63 - 1
 #: Seconds after the first answer for which a better member is awaited.
 _GRACE: Final = 1.0
+#: The changes that pass from the reading thread to the event loop at once.
+_CHANGES: Final = 64
 
 
 class _Contact(NamedTuple):
@@ -208,6 +217,60 @@ class Operator:
         finally:
             contact.link.close()
         return str(path), size
+
+    async def state(
+        self,
+        at: int | datetime | str | None = None,
+        *,
+        member: PeerId | str | None = None,
+        encryption_keys: Iterable[EncryptionKey] = (),
+    ) -> State:
+        """Return the state of a `Machine`, with every command that was acknowledged before the call.
+
+        It fetches a backup into a temporary directory, and reads that on a thread. So it raises the errors
+        of `backup` and of `StateReader.state`.
+
+        Args:
+            at: Return the state at this earlier index or time instead; see `StateReader.state`.
+            member: The member to read from, as for `status`.
+            encryption_keys: If the member encrypts its data, keys that include its current one.
+        """
+        point = None if at is None else parse_point(at)
+        async with self._reader(member, encryption_keys, history=point is not None) as reader:
+            return await run_in_thread(lambda: reader.state(point))
+
+    async def state_history(
+        self,
+        attribute: str,
+        key: Any = ...,
+        *,
+        member: PeerId | str | None = None,
+        encryption_keys: Iterable[EncryptionKey] = (),
+    ) -> AsyncGenerator[RowChange, None]:
+        """Yield each retained change of an attribute or of one row, oldest first.
+
+        See `StateReader.history` and `state` for the arguments and the errors.
+        """
+        async with self._reader(member, encryption_keys, history=True) as reader:
+            with closing(reader.history(attribute, key)) as changes:
+
+                def read() -> list[RowChange]:
+                    return [*islice(changes, _CHANGES)]
+
+                while batch := await run_to_completion(run_in_thread(read)):
+                    for change in batch:
+                        yield change
+
+    @asynccontextmanager
+    async def _reader(
+        self, member: PeerId | str | None, keys: Iterable[EncryptionKey], *, history: bool
+    ) -> AsyncGenerator[StateReader, None]:
+        directory = await run_in_thread(lambda: TemporaryDirectory(prefix="mosaik-"))
+        try:
+            path, _ = await self.backup(directory.name, member, history=history)
+            yield await run_in_thread(lambda: StateReader(path, encryption_keys=keys))
+        finally:
+            await run_to_completion(run_in_thread(directory.cleanup))
 
     async def remove(self, member: PeerId | str) -> PeerId:
         """Remove a member that has stopped, and return its id.

@@ -200,12 +200,20 @@ def _command(
             print_warning(format_error(error))
             return _STATUSES.get(type(error), Exit.FAILED)
 
+    return connection_options(takes_id=takes_id)(command)
+
+
+def connection_options(*, takes_id: bool) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Return a decorator that adds the connection options, without connecting."""
     metavar, text = ("NAME|ID", GROUP_HELP) if takes_id else ("NAME", "A configured group.")
     group_option = click.option("--group", metavar=metavar, default=DEFAULT_GROUP, help=text)
-    decorated: Callable[..., int] = group_option(command)
-    for option in reversed(_OPTIONS):
-        decorated = option(decorated)
-    return decorated
+
+    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
+        for option in (group_option, *reversed(_OPTIONS)):
+            command = option(command)
+        return command
+
+    return decorate
 
 
 def _read_addresses(config: Config, overrides: dict[str, Any]) -> Sequence[str]:

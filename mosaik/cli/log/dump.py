@@ -2,7 +2,10 @@
 
 import json
 import sys
+from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,30 +13,43 @@ import click
 import msgspec
 
 from mosaik.admin.inspect import select_groups
-from mosaik.admin.node_store import node_store_url
-from mosaik.admin.verify import PrunedRange, dump_log
-from mosaik.cli.options import data_dir_option, encryption_option, group_option, json_option
+from mosaik.admin.verify import PrunedRange
+from mosaik.cli.log.dumped import ChangedRows, Item, open_logs
+from mosaik.cli.options import (
+    data_dir_option,
+    encryption_option,
+    group_option,
+    json_option,
+    snapshots_option,
+)
 from mosaik.cli.output import printable
+from mosaik.cli.rows import change_fields, format_change
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.calls import preview, text_of
 from mosaik.machines.evaluation.effects import Effects, Status, decode_effects
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.machines.values.stream import Reader, unpack
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
-from mosaik.primitives.machine_record import machine_record_of
+from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
-from mosaik.storage.offline import open_offline
-from mosaik.storage.store.maintenance import list_groups
+from mosaik.state.changes import RowChange, touched_by
+from mosaik.state.text import value_text
+from mosaik.state.values import StandIns
 from mosaik.storage.store.verify import Finding
 
 _PAYLOAD_CHARS: Final = 200
+_MAX_ROWS: Final = 20
+_ROW_BREAK: Final = "\n" + " " * 10
 _results: Final = ResultCodec([])
+_stand_ins: Final = StandIns(MachineRecord())
 
 
 @click.command()
 @click.argument("url")
 @data_dir_option
+@snapshots_option
 @group_option
 @click.option(
     "--from", "first", type=click.IntRange(1), metavar="INDEX", help="First entry to print."
@@ -44,31 +60,41 @@ _results: Final = ResultCodec([])
 def dump(
     url: str,
     data_dir: Path | None,
+    snapshots: str | None,
     group: str | None,
     first: int | None,
     last: int | None,
     as_json: bool,
 ) -> None:
-    """Print the entries in the store at URL, one per line.
+    """Print the entries in the store or the backup file at URL.
 
     Payloads are decoded from MessagePack where possible, and otherwise shown in hex. Long ones are
     shortened, except with --json, where each line is a JSON object. The command of a Machine is shown
-    with its outcome. The output contains the application's commands and results, so it may be sensitive.
+    with its outcome, and its rows before (-) and after (+). If the log is pruned, an entry that the snapshot
+    covers only names the changed attributes. The output contains the application's data, so it may be
+    sensitive.
 
     Exits with status 1 if an entry is corrupt.
     """
     intact = True
-    with open_offline(node_store_url(url, data_dir), data_dir=data_dir) as store:
-        groups = list_groups(store.shared)
-        for group_id in select_groups(groups, group):
-            prefix = f"{short(group_id)}  " if len(groups) > 1 else ""
-            for item in dump_log(store, group_id, first, last):
+    with open_logs(url, data_dir, snapshots) as logs:
+        for group_id in select_groups([*logs], group):
+            prefix = f"{short(group_id)}  " if len(logs) > 1 else ""
+            log = logs[group_id]()
+            rows = ChangedRows(log)
+            for item in log.read(first, last):
                 if isinstance(item, Finding):
                     intact = False
+                changes = rows.of(item) if isinstance(item, Entry) else None
                 if as_json:
-                    line = json.dumps({"group": group_id.hex(), **entry_fields(item)})
+                    fields = {"group": group_id.hex(), **entry_fields(item)}
+                    if changes is not None:
+                        fields["changes"] = [*map(change_fields, changes)]
+                    line = json.dumps(fields)
                 else:
-                    line = prefix + format_entry(item)
+                    line = _ROW_BREAK.join(
+                        [prefix + format_entry(item), *_format_rows(item, changes)]
+                    )
                 # Not click.echo: its flush after every line would take a third of the run time.
                 sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
@@ -76,7 +102,19 @@ def dump(
         raise click.exceptions.Exit(1)
 
 
-def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
+def _format_rows(item: Item, changes: list[RowChange] | None) -> Iterator[str]:
+    if changes is not None:
+        for line in chain.from_iterable(map(format_change, changes[:_MAX_ROWS])):
+            yield line if len(line) <= _PAYLOAD_CHARS else f"{line[:_PAYLOAD_CHARS]}..."
+        if len(changes) > _MAX_ROWS:
+            yield f"... ({len(changes):,} rows)"
+    elif isinstance(item, Entry) and item.kind is EntryKind.COMMAND:
+        with suppress(ValueError):
+            if names := _outcome(item.payload).get("attributes"):
+                yield f"changes {', '.join(names)}"
+
+
+def entry_fields(item: Item) -> dict[str, Any]:
     """Return the JSON fields of an entry, or of a range of corrupt or pruned entries."""
     if isinstance(item, PrunedRange):
         return {"index": item.first, "last": item.last, "pruned": True, "snapshot": item.snapshot}
@@ -109,7 +147,7 @@ def entry_fields(item: Entry[Any] | Finding | PrunedRange) -> dict[str, Any]:
         return {**fields, "hex": item.payload.hex()}
 
 
-def format_entry(item: Entry[Any] | Finding | PrunedRange) -> str:
+def format_entry(item: Item) -> str:
     """Format an entry, or a range of unreadable ones, on one line."""
     if isinstance(item, PrunedRange):
         return printable(str(item))
@@ -181,9 +219,15 @@ def _outcome(payload: bytes) -> dict[str, Any]:
     try:
         effects = decode_effects(encoded)
         result = _describe_result(effects)
-    except (msgspec.MsgspecError, RecursionError) as error:
+        attributes = [*touched_by(effects)]
+    except (msgspec.MsgspecError, RecursionError, AttributeError, LookupError, TypeError) as error:
         raise ValueError(f"cannot decode the effects: {error}") from error
-    return {"status": effects.status.name.lower(), "result": result, "events": len(effects.events)}
+    return {
+        "status": effects.status.name.lower(),
+        "result": result,
+        "events": len(effects.events),
+        "attributes": attributes,
+    }
 
 
 def _describe_result(effects: Effects) -> str:
@@ -194,6 +238,8 @@ def _describe_result(effects: Effects) -> str:
         return encoded.decode()
     result = _results.decode(encoded)
     if isinstance(result, UnavailableResult):  # It holds a class of the application.
+        with suppress(ValueError, TypeError, ArithmeticError, msgspec.MsgspecError):
+            return value_text(Reader(_stand_ins).read(iter(unpack(encoded))))
         return f"<{len(encoded):,} bytes>"
     return text_of(result) if isinstance(result, Rejected) else preview(result)
 

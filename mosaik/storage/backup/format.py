@@ -383,6 +383,12 @@ def read_backup(path: Path) -> Iterator[Piece]:
         raise StorageUnavailable(f"the backup {path} cannot be read: {error.strerror}") from error
 
 
+def is_backup(path: Path) -> bool:
+    """Return True if a file begins like a backup."""
+    with path.open("rb") as file:
+        return file.read(len(_MAGIC)) in (_MAGIC, _ENCRYPTED_MAGIC)
+
+
 def is_encrypted(path: Path) -> bool:
     """Return True if a file begins like an encrypted backup."""
     with path.open("rb") as file:

@@ -229,7 +229,7 @@ async def _read(
 
     def work() -> list[SessionState]:
         try:
-            sessions = _decode_sessions(feed)
+            sessions = decode_sessions(feed)
         except CodecError as error:
             message = f"snapshot {snapshot.name} cannot be restored: {error}"
             raise InvalidSnapshot(message, url=archive.store.url) from error
@@ -268,7 +268,8 @@ async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) ->
     return running.result()
 
 
-def _decode_sessions(chunks: Iterable[bytes]) -> list[SessionState]:
+def decode_sessions(chunks: Iterable[bytes]) -> list[SessionState]:
+    """Read the chunks that precede those of the state machine."""
     remaining = iter(chunks)
     version = _version_codec.decode(next(remaining, b""))
     if version != _VERSION:

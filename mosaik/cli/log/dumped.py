@@ -1,0 +1,129 @@
+"""The logs that ``mosaik log dump`` prints, from a store or a backup, and the rows that entries change."""
+
+import os
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mosaik.admin.node_store import node_store_url
+from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.admin.verify import PrunedRange, dump_log
+from mosaik.cli.output import format_error, print_warning
+from mosaik.errors import CodecError, CorruptEntry, MosaikError
+from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.primitives.machine_record import ROW_SCHEMA, machine_record_of
+from mosaik.primitives.session_header import split_effects
+from mosaik.state.changes import RowChange, apply_and_compare
+from mosaik.state.replay import Replay, effects_of
+from mosaik.storage.backup.format import (
+    LogHeader,
+    check_backup,
+    is_backup,
+    read_runs,
+    read_snapshot_chunks,
+)
+from mosaik.storage.offline import open_offline
+from mosaik.storage.store.maintenance import inspect_log, list_groups
+from mosaik.storage.store.verify import Finding
+
+Item = Entry[Any] | Finding | PrunedRange
+
+
+class DumpedLog(NamedTuple):
+    """One log. ``read`` takes the first and the last index. ``base`` is the snapshot of a pruned log."""
+
+    read: Callable[[int | None, int | None], Iterator[Item]]
+    base: SnapshotRef | None
+    read_base: Callable[[SnapshotRef], Iterable[bytes]]
+
+
+@contextmanager
+def open_logs(
+    source: str, data_dir: Path | None, snapshots: str | None
+) -> Generator[dict[bytes, Callable[[], DumpedLog]]]:
+    """Open a backup or a store, and give what opens the log of each group."""
+    if os.path.isfile(source) and is_backup(path := Path(source)):
+        logs = check_backup(path).logs
+        yield {log.identity.group: partial(_in_backup, path, log) for log in logs}
+        return
+    with open_offline(node_store_url(source, data_dir), data_dir=data_dir) as store:
+        files = SnapshotFiles(source, data_dir, snapshots, store.shared.keys)
+
+        def in_store(group: bytes) -> DumpedLog:
+            log = inspect_log(store.shared, group).log
+            base = log.snapshot if log.last_pruned.index else None
+            read_base = partial(files.read_chunks, log.identity)
+            return DumpedLog(partial(dump_log, store, group), base, read_base)
+
+        yield {group: partial(in_store, group) for group in list_groups(store.shared)}
+
+
+def _in_backup(path: Path, log: LogHeader) -> DumpedLog:
+    base = log.snapshot if log.last_pruned.index else None
+
+    def read(first: int | None, last: int | None) -> Iterator[Item]:
+        first = first or 1
+        last = log.last_id.index if last is None else last
+        if base is not None and first <= (pruned := min(last, log.last_pruned.index)):
+            yield PrunedRange(first, pruned, base.name)
+        for entry in chain.from_iterable(read_runs(path, log)):
+            if entry.index > last:
+                return
+            if entry.index >= first:
+                yield entry
+
+    return DumpedLog(read, base, lambda _: read_snapshot_chunks(path, log))
+
+
+class ChangedRows:
+    """Follows the entries that are printed. It builds the state only once an entry needs it."""
+
+    def __init__(self, log: DumpedLog) -> None:
+        self._log = log
+        self._covered = log.base.last_included.index if log.base else 0
+        self._replay: Replay | None = None
+        self._has_failed = False
+
+    def of(self, entry: Entry[Any]) -> list[RowChange] | None:
+        """Return the changes of the next entry, or None if the state before it is not at hand."""
+        if self._has_failed or entry.index <= self._covered:
+            return None
+        if self._replay is None and not _is_of_machine(entry):
+            return None
+        try:
+            return [*apply_and_compare(self._replay_before(entry.index), entry)]
+        except (
+            MosaikError,
+            msgspec.MsgspecError,
+        ) as error:  # A damaged store must still be dumped.
+            self._has_failed = True
+            print_warning(f"no rows are shown from entry {entry.index} on: {format_error(error)}")
+            return None
+
+    def _replay_before(self, index: int) -> Replay:
+        if self._replay is None:
+            base = self._log.base
+            self._replay = Replay(base, self._log.read_base(base) if base else ())
+            for item in self._log.read(self._covered + 1, index - 1):
+                if not isinstance(item, Entry):
+                    break
+                self._replay.apply(item, effects_of(item))
+        if (missing := self._replay.moment.index + 1) != index:
+            raise CorruptEntry(missing, "the later rows depend on it")
+        return self._replay
+
+
+def _is_of_machine(entry: Entry[Any]) -> bool:
+    if entry.kind is EntryKind.COMMAND:
+        return split_effects(entry.payload)[0] is not None
+    if entry.kind is EntryKind.VERSION:
+        with suppress(CodecError):
+            record = machine_record_of(entry)
+            return record is not None and ROW_SCHEMA in dict(record.types)
+    return entry.kind is EntryKind.MIGRATION

@@ -1,0 +1,24 @@
+"""How the commands print the change of a row."""
+
+from typing import Any
+
+from mosaik.cli.output import printable
+from mosaik.state import NoValue, RowChange
+from mosaik.state.text import to_json, value_text
+
+
+def change_fields(change: RowChange) -> dict[str, Any]:
+    """Return the JSON fields of a change, without its cause. An absent value has no field."""
+    values = {"key": change.key, "before": change.before, "after": change.after}
+    present = {name: to_json(each) for name, each in values.items() if each is not NoValue.ABSENT}
+    return {"attribute": change.attribute, **present}
+
+
+def format_change(change: RowChange) -> list[str]:
+    """Format a change as the lines of a diff."""
+    row = change.attribute + ("" if change.key is None else f"[{value_text(change.key)}]")
+    return [
+        printable(f"{sign} {row} = {value_text(value)}")
+        for sign, value in (("-", change.before), ("+", change.after))
+        if value is not NoValue.ABSENT
+    ]

@@ -1,0 +1,201 @@
+"""``mosaik state``: show the state of a `Machine` and its history, from a running group or a backup."""
+
+import json
+import sys
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import click
+import msgspec
+from click.core import ParameterSource
+
+from mosaik.cli.cluster.connection import Exit, connection_options, with_operator
+from mosaik.cli.options import encryption_option, group_id_of, json_option
+from mosaik.cli.output import (
+    format_count,
+    format_size,
+    format_table,
+    print_lines,
+    print_warning,
+    printable,
+    progress_bar,
+)
+from mosaik.cli.rows import change_fields, format_change
+from mosaik.client.operator import Operator
+from mosaik.primitives.encryption import keys_in_use
+from mosaik.state import RowChange, State, StateReader
+from mosaik.state.text import key_text, to_json, value_text
+from mosaik.storage.backup.point import format_time, parse_point
+
+#: The rows that are printed at once. The first batch decides the width of the keys.
+_BATCH: Final = 1000
+_MAX_KEY_WIDTH: Final = 40
+
+_from_option: Final = click.option(
+    "--from",
+    "backup",
+    metavar="BACKUP",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Read this backup instead of a running group.",
+)
+_member_option: Final = click.option(
+    "--member", metavar="PEER", help="The member to read from.  [default: the leader]"
+)
+
+
+@click.group()
+def state() -> None:
+    """Show the state of a Machine, and how it came about.
+
+    Neither command needs the application's code, or changes anything. From a running group, they fetch a
+    backup into a temporary directory. That needs the operator's role, and any encryption key of the
+    member. For a KeyValue group, use `mosaik kv`.
+    """
+
+
+@state.command()
+@click.argument("attribute", required=False)
+@click.argument("key", required=False)
+@click.option(
+    "--at", metavar="INDEX|TIME", help="Show the state after this entry, or at this time."
+)
+@_from_option
+@_member_option
+@connection_options(takes_id=True)
+@encryption_option
+@json_option
+def show(
+    attribute: str | None, key: str | None, at: str | None, as_json: bool, **source: Any
+) -> None:
+    """List the attributes, the rows of ATTRIBUTE, or its row KEY.
+
+    Write KEY as the list of rows shows it, and TIME as in 2026-03-01T14:30:00Z. With --json, each line is
+    a JSON object. Exits with status 5 if there is no such row.
+    """
+    point = None if at is None else parse_point(at)
+    with _open(history=point is not None, **source) as reader:
+        found = reader.state(point)
+    rows = None if attribute is None else found.rows(attribute, ... if key is None else key)
+    time = format_time(found.time)
+    click.echo(f"State at index {found.index} ({time}), version {found.version}", err=True)
+    if attribute is None or rows is None:
+        _print_attributes(found, as_json)
+    elif key is None:
+        _print_rows(rows, found.count(attribute), as_json)
+    elif matching := [*rows]:
+        _print_rows(iter(matching), len(matching), as_json)
+    else:
+        print_warning(f"{attribute} has no row {key!r}; `mosaik state show {attribute}` lists them")
+        raise click.exceptions.Exit(Exit.NOT_FOUND)
+
+
+@state.command()
+@click.argument("attribute")
+@click.argument("key", required=False)
+@_from_option
+@_member_option
+@connection_options(takes_id=True)
+@encryption_option
+@json_option
+def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> None:
+    """Show each retained change of ATTRIBUTE, or of its row KEY.
+
+    A change has the index, time, caller and command of its entry, and the value before (-) and after (+).
+    The oldest comes first. With --json, each line is a JSON object.
+    """
+    index = count = 0
+    with (
+        _open(history=True, **source) as reader,
+        closing(reader.history(attribute, ... if key is None else key)) as changes,
+    ):
+        for change in changes:
+            if as_json:
+                lines = [json.dumps(_cause_fields(change) | change_fields(change))]
+            else:
+                lines = [] if change.index == index else [_format_cause(change)]
+                lines += [f"  {line}" for line in format_change(change)]
+            sys.stdout.write("\n".join(lines) + "\n")
+            index = change.index
+            count += 1
+    sys.stdout.flush()
+    retained = f"from index {reader.first_index} to {reader.last_index}"
+    click.echo(f"{format_count(count, 'change')} in the retained history, {retained}", err=True)
+
+
+@contextmanager
+def _open(backup: Path | None, **options: Any) -> Generator[StateReader]:
+    """Read the given backup, or else one from the running group."""
+    read = partial(StateReader, encryption_keys=keys_in_use().keys, progress=progress_bar)
+    if backup is None:
+        with TemporaryDirectory(prefix="mosaik-") as directory:
+            backup = Path(directory, "fetched")
+            if status := _fetch(target=backup, **options):
+                raise click.exceptions.Exit(status)
+            yield read(backup)
+        return
+    if options["member"] or options["bootstrap"]:
+        raise click.UsageError("--from reads a file; leave out --member and --bootstrap")
+    group = options["group"]
+    if click.get_current_context().get_parameter_source("group") is ParameterSource.DEFAULT:
+        group = ""
+    reader = read(backup, group=group and group_id_of(group, options["config_file"]))
+    if not reader.is_committed:
+        print_warning(f"{backup} is of a stopped node, so its last entries may be uncommitted")
+    yield reader
+
+
+@with_operator
+async def _fetch(operator: Operator, target: Path, member: str | None, history: bool) -> None:
+    with progress_bar("fetching", None, "bytes") as advance:
+        await operator.backup(target, member, history=history, on_progress=advance)
+
+
+def _print_attributes(found: State, as_json: bool) -> None:
+    reports = found.attributes()
+    if as_json:
+        for report in reports:
+            click.echo(json.dumps(msgspec.to_builtins(report)))
+        return
+    rows = [(it.name, printable(it.type), f"{it.rows:,}", format_size(it.size)) for it in reports]
+    print_lines(format_table([("ATTRIBUTE", "TYPE", "ROWS", "SIZE"), *rows]))
+
+
+def _print_rows(rows: Iterator[tuple[Any, Any]], count: int, as_json: bool) -> None:
+    if as_json:
+        lines = (json.dumps({"key": to_json(key), "value": to_json(value)}) for key, value in rows)
+    else:
+        head = [*islice(rows, _BATCH)]
+        width = min(max([len("KEY"), *(len(key_text(key)) for key, _ in head)]), _MAX_KEY_WIDTH)
+        click.echo(f"{'KEY':<{width}}  VALUE")
+        lines = (
+            printable(f"{'' if key is None else key_text(key):<{width}}  {value_text(value)}")
+            for key, value in chain(head, rows)
+        )
+    with progress_bar("printing", count, "rows") as advance:
+        while batch := [*islice(lines, _BATCH)]:
+            sys.stdout.write("\n".join(batch) + "\n")
+            advance(len(batch))
+    sys.stdout.flush()
+
+
+def _cause_fields(change: RowChange) -> dict[str, Any]:
+    return {
+        "index": change.index,
+        "time": format_time(change.time),
+        "caller": change.caller,
+        "command": change.command,
+        "arguments": to_json(change.arguments),
+        "timer": change.timer,
+    }
+
+
+def _format_cause(change: RowChange) -> str:
+    arguments = ", ".join(f"{name}={value_text(each)}" for name, each in change.arguments.items())
+    caller = change.caller or "-" if change.timer is None else f"timer {value_text(change.timer)}"
+    time = format_time(change.time)
+    return printable(f"{change.index}  {time}  {caller}  {change.command}({arguments})")

@@ -1,0 +1,19 @@
+"""Read the state of a `Machine` and its history, without the application's code.
+
+`StateReader` reads a backup. For a running group, use `Operator.state` and `Operator.state_history`.
+"""
+
+from mosaik.state.changes import RowChange
+from mosaik.state.reader import StateReader
+from mosaik.state.state import AttributeReport, State
+from mosaik.state.values import EnumMember, NoValue, Record
+
+__all__ = [
+    "AttributeReport",
+    "EnumMember",
+    "NoValue",
+    "Record",
+    "RowChange",
+    "State",
+    "StateReader",
+]

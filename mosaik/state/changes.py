@@ -1,0 +1,155 @@
+"""Find the rows that an entry changes.
+
+Effects name places and not keys, may replace or rename a whole container, and hold no earlier values. So the
+rows that an entry touches are read before and after it is applied, and compared.
+"""
+
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mosaik.machines.calls import name_of
+from mosaik.machines.declarations.methods import NAME_FIELD
+from mosaik.machines.declarations.schedule import FireTimer, find_timer
+from mosaik.machines.evaluation.effects import Effects
+from mosaik.machines.rows.collection import Row
+from mosaik.machines.rows.store import DELETE, MOVE, PUT, Rows
+from mosaik.machines.values.cells import is_same_cell
+from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.session_header import caller_of, split_effects, unwrap
+from mosaik.state.attributes import Attributes
+from mosaik.state.replay import Replay, effects_of
+from mosaik.state.text import key_matcher
+from mosaik.state.values import NoValue
+
+
+class RowChange(msgspec.Struct, frozen=True):
+    """What one log entry did to one row. Keys and values are as in `State.rows`.
+
+    Attributes:
+        index: The entry's index. The state at ``index - 1`` is the one before the change.
+        time: The entry's log time.
+        caller: The name of the caller's credential. None for a timer or a holder of the group key.
+        command: The command's name, or "@migration" for `migrate` and `on_new_cluster`.
+        arguments: Its arguments by name, in the plain types of MessagePack.
+        timer: The key of the timer that ran the command, if one did.
+        attribute: The attribute's name.
+        key: The row's key. For a deque, it is the element's position at that time.
+        before: The earlier value, or a `NoValue`.
+        after: The new value, or a `NoValue`.
+    """
+
+    index: int
+    time: datetime
+    caller: str | None
+    command: str
+    arguments: dict[str, Any]
+    timer: str | None
+    attribute: str
+    key: Any
+    before: Any
+    after: Any
+
+
+class _Cause(NamedTuple):
+    caller: str | None
+    command: str
+    arguments: dict[str, Any]
+    timer: str | None
+
+
+class _Side:
+    """A copy of some rows of one attribute, before or after an entry."""
+
+    def __init__(self, attributes: Attributes, name: str, places: Iterable[Any] | None) -> None:
+        self.decode = attributes.decode
+        self.whole = attributes.whole(name)
+        self.head = attributes.rows.heads.get(name)
+        elements = attributes.elements(name, places)
+        self.rows: dict[Any, Row] = {id: (key, value) for id, key, value in elements}
+
+    def value(self, row: Row | None) -> Any:
+        if row is not None:
+            return self.decode(row[1])
+        return NoValue.DEFAULT if self.whole is NoValue.DEFAULT else NoValue.ABSENT
+
+
+def touched_by(effects: Effects) -> dict[str, list[Any] | None]:
+    """Return the places that effects write in each attribute. None stands for all places."""
+    touched: dict[str, list[Any] | None] = {}
+    for operation, name, *rest in effects.changes:
+        if operation == MOVE:
+            touched.update(dict.fromkeys([*name, *name.values()]))
+        elif operation not in (PUT, DELETE):
+            touched[name] = None
+        elif (places := touched.setdefault(name, [])) is not None:
+            places.append(rest[0])
+    return {name: places for name, places in touched.items() if name.isidentifier()}
+
+
+def apply_and_compare(
+    replay: Replay, entry: Entry[Any], attribute: str | None = None, key: Any = ...
+) -> Iterator[RowChange]:
+    """Apply the next entry at once, and return its changes: all, or those of an attribute or a row."""
+    old, effects = replay.attributes, effects_of(entry)
+    touched = touched_by(effects) if effects else {}
+    if entry.kind is EntryKind.VERSION:
+        replay.apply(entry, None)  # A migration is staged on a fork, so `old` stays as it is.
+        touched = dict.fromkeys([*old.names(), *replay.attributes.names()])
+    names = [name for name in touched if attribute in (None, name)]
+    before = [_Side(old, name, touched[name]) for name in names]
+    cause = _Cause(None, "@migration", {"version": replay.version}, None)
+    if names and effects:
+        cause = _cause_of(entry, old.rows)
+    if entry.kind is not EntryKind.VERSION:
+        replay.apply(entry, effects)
+    after = [_Side(replay.attributes, name, touched[name]) for name in names]
+    moment = replay.moment
+    return (
+        RowChange(moment.index, moment.time, *cause, name, *difference)
+        for name, one, other in zip(names, before, after, strict=True)
+        for difference in _compare(one, other, key)
+    )
+
+
+def _compare(old: _Side, new: _Side, wanted: Any) -> Iterator[tuple[Any, Any, Any]]:
+    if _differ_as_a_whole(old, new):
+        yield None, old.whole, new.whole
+    matches = key_matcher(wanted)
+    for id in old.rows | new.rows:
+        before, after = old.rows.get(id), new.rows.get(id)
+        if before and after and is_same_cell(before[1], after[1]):
+            continue
+        key = new.decode(after[0]) if after else old.decode(old.rows[id][0])
+        if matches(key):
+            yield key, old.value(before), new.value(after)
+
+
+def _differ_as_a_whole(old: _Side, new: _Side) -> bool:
+    if old.whole is new.whole:
+        return False
+    if old.head and new.head:
+        return old.head[0] != new.head[0] or not is_same_cell(old.head[1], new.head[1])
+    if old.rows or new.rows:  # Each of those rows shows a default as its other value.
+        return NoValue.DEFAULT not in (old.whole, new.whole)
+    return bool(old.head or new.head)
+
+
+def _cause_of(entry: Entry[Any], rows: Rows) -> _Cause:
+    caller = caller_of(split_effects(entry.payload)[1]) or None
+    name, arguments = _decode_call(unwrap(entry.payload)[1])
+    if name == name_of(FireTimer) and (timer := find_timer(rows, arguments["key"])):
+        return _Cause(caller, *_decode_call(timer.command), timer.key)
+    return _Cause(caller, name, arguments, None)
+
+
+def _decode_call(encoded: bytes) -> tuple[str, dict[str, Any]]:
+    arguments: dict[str, Any] = {}
+    for name, raw in msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw]).items():
+        try:
+            arguments[name] = msgspec.msgpack.decode(raw)
+        except (msgspec.DecodeError, TypeError):  # Without its class, a record cannot be a key.
+            arguments[name] = bytes(raw)
+    return arguments.pop(NAME_FIELD), arguments

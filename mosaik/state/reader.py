@@ -1,0 +1,142 @@
+"""`StateReader`: the state and the history of a `Machine` in a backup."""
+
+import os
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing
+from datetime import datetime
+from itertools import chain, islice
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from mosaik.admin.inspect import select_groups
+from mosaik.admin.progress import ProgressTracker, no_progress
+from mosaik.errors import ConfigError
+from mosaik.primitives.encryption import EncryptionKey, using_keys
+from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.ids import Digest, short
+from mosaik.state.attributes import unknown_attribute
+from mosaik.state.changes import RowChange, apply_and_compare
+from mosaik.state.replay import Replay, effects_of, no_rows_error
+from mosaik.state.state import State
+from mosaik.storage.backup.format import LogHeader, check_backup, read_runs, read_snapshot_chunks
+from mosaik.storage.backup.point import Moment, parse_point, require_retained
+
+T = TypeVar("T")
+
+
+class StateReader:
+    """Reads a backup of a `Machine`. It imports no class of the application, and changes no file.
+
+    The constructor verifies the whole backup. It blocks, and so do the methods.
+
+    Args:
+        backup: The backup's file.
+        group: The group's id, or a prefix of it in hex. Needed only if the backup holds several groups.
+        encryption_keys: For an encrypted backup, keys that include its own.
+        progress: Called with the label of each phase, and its number of entries or None. It returns a
+            context manager, whose value is called with the entries read since the previous call.
+
+    Attributes:
+        first_index: The lowest index whose state the backup holds. Its history starts after it.
+        last_index: The highest such index.
+        is_committed: False for the backup of a stopped node, whose last entries may never have committed.
+
+    Raises:
+        StorageUnavailable: The file cannot be read, or is no backup.
+        StorageMismatch: The backup's key is missing, or its format is too new.
+        CorruptEntry: The backup is corrupt or truncated.
+        ConfigError: ``group`` does not select exactly one group.
+    """
+
+    def __init__(
+        self,
+        backup: str | os.PathLike[str],
+        *,
+        group: Digest | str = "",
+        encryption_keys: Iterable[EncryptionKey] = (),
+        progress: ProgressTracker = no_progress,
+    ) -> None:
+        self._path = Path(backup)
+        self._keys = tuple(encryption_keys)
+        self._progress = progress
+        with using_keys(self._keys), progress("checking the backup", None) as advance:
+            contents = check_backup(self._path, advance)
+        self._log = _select(contents.logs, group.hex() if isinstance(group, bytes) else group)
+        snapshot = self._log.snapshot
+        self.first_index: Final[int] = snapshot.last_included.index if snapshot else 1
+        self.last_index: Final[int] = self._log.last_id.index
+        self.is_committed: Final[bool] = contents.header.hot
+
+    def state(self, at: int | datetime | str | None = None) -> State:
+        """Return the newest state, or an earlier one.
+
+        Args:
+            at: A log index, a time with a time zone, or the text of either. The state includes the
+                entries up to and at that point.
+
+        Raises:
+            NotRetained: The backup does not reach that point. The error has the range that it holds.
+            GroupMismatch: The group's state machine is no `Machine`.
+            ConfigError: ``at`` is invalid.
+        """
+        point = self.last_index if at is None else parse_point(at)
+        replay = self._restore()
+        first = last = replay.moment
+        with closing(self._entries(replay)) as entries:
+            for entry in entries:
+                last = Moment(entry.index, entry.time_ms)
+                first = first if first.index else last
+                if not last.is_after(point):
+                    replay.apply(entry, effects_of(entry))
+        require_retained(point, first, last)
+        if replay.moment == last and not replay.attributes.names():
+            raise no_rows_error()
+        return replay.state()
+
+    def history(self, attribute: str, key: Any = ...) -> Generator[RowChange, None, None]:
+        """Yield each change of an attribute's rows, oldest first.
+
+        Args:
+            attribute: The name of an attribute, which may have been retired since.
+            key: Only the row with this key, as for `State.rows`. While the attribute is one row, all
+                its changes are yielded.
+
+        Raises:
+            ConfigError: The machine had no such attribute at any point in the backup.
+            GroupMismatch: The group's state machine is no `Machine`.
+        """
+        replay = self._restore()
+        known = {*replay.attributes.names()}
+        with closing(self._entries(replay)) as entries:
+            for entry in entries:
+                yield from apply_and_compare(replay, entry, attribute, key)
+                if entry.kind is not EntryKind.COMMAND:
+                    known.update(replay.attributes.names())
+        if attribute not in known:
+            raise unknown_attribute(attribute, known) if known else no_rows_error()
+
+    def _restore(self) -> Replay:
+        with self._progress("loading the snapshot", None):
+            chunks = self._decrypted(read_snapshot_chunks(self._path, self._log))
+            return Replay(self._log.snapshot, chunks)
+
+    def _entries(self, replay: Replay) -> Generator[Entry[Any], None, None]:
+        covered = replay.moment.index
+        with self._progress("reading the log", self._log.count) as advance:
+            for run in self._decrypted(read_runs(self._path, self._log)):
+                yield from (entry for entry in run if entry.index > covered)
+                advance(len(run))
+
+    def _decrypted(self, pieces: Iterator[T]) -> Iterator[T]:
+        with using_keys(self._keys):  # Only the first read looks for the key.
+            return chain([*islice(pieces, 1)], pieces)
+
+
+def _select(logs: Iterable[LogHeader], prefix: str) -> LogHeader:
+    by_group = {log.identity.group: log for log in logs}
+    if len(by_group) > 1 and not prefix:
+        raise ConfigError(
+            f"the backup holds several groups: {', '.join(map(short, by_group))}; select one with "
+            "--group (group= in Python)"
+        )
+    return by_group[select_groups([*by_group], prefix)[0]]

@@ -1,0 +1,92 @@
+"""`Replay`: a replica's rows, built from a snapshot and entries without the application's machine.
+
+Theory of operation
+-------------------
+Restoring rows, applying effects and staging a migration use no class of the application. So the `Runner`
+of a machine that declares nothing does all three here, as it does on a member.
+
+No session table is needed. A duplicate or refused command has no effects in the log, which every member
+checks when it applies the entry.
+"""
+
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any
+
+from mosaik.consensus import advance_metadata
+from mosaik.errors import GroupMismatch
+from mosaik.groups.runtime.machine.migration_parts import StagedParts
+from mosaik.groups.runtime.snapshots.contents import decode_sessions
+from mosaik.machines.evaluation.effects import Effects, decode_effects
+from mosaik.machines.evaluation.runner import SNAPSHOT_MARK
+from mosaik.machines.machine import Machine
+from mosaik.machines.state_machine import internals_of
+from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.hard_state import SnapshotMetadata, SnapshotRef
+from mosaik.primitives.session_header import command_of, split_effects
+from mosaik.state.attributes import Attributes
+from mosaik.state.state import State
+from mosaik.storage.backup.point import Moment
+
+
+class _Undeclared(Machine, name="undeclared"):
+    pass
+
+
+def no_rows_error() -> GroupMismatch:
+    """Return the error for a log whose state only the application's code can build."""
+    return GroupMismatch(
+        "this log does not hold the rows of a Machine. Use `mosaik kv` for a KeyValue group, and the "
+        "queries of any other StateMachine. If mosaik 0.9 wrote it, upgrade the group first"
+    )
+
+
+def effects_of(entry: Entry[Any]) -> Effects | None:
+    """Return the effects of an entry if it is a command that the leader ran."""
+    if entry.kind is not EntryKind.COMMAND:
+        return None
+    encoded, submitted = split_effects(entry.payload)
+    if encoded is None and command_of(submitted) is not None:
+        raise no_rows_error()
+    return decode_effects(encoded) if encoded else None
+
+
+class Replay:
+    """The `attributes` after the entry at `moment`. An entry that is no command replaces that object."""
+
+    def __init__(self, snapshot: SnapshotRef | None, chunks: Iterable[bytes]) -> None:
+        runner = internals_of(_Undeclared()).runner
+        assert runner is not None
+        self._runner = runner
+        self._parts = StagedParts(runner)
+        self._metadata = snapshot.metadata if snapshot else SnapshotMetadata()
+        self.moment = Moment(
+            snapshot.last_included.index if snapshot else 0, self._metadata.time_ms
+        )
+        if snapshot is not None:
+            rest = iter(chunks)
+            decode_sessions(rest)
+            if next(rest, None) != SNAPSHOT_MARK:
+                raise no_rows_error()
+            runner.restore(chain([SNAPSHOT_MARK], rest))
+        self.attributes = Attributes(runner.rows, self._metadata.machine)
+
+    @property
+    def version(self) -> int:
+        return self._metadata.machine.version
+
+    def apply(self, entry: Entry[Any], effects: Effects | None) -> None:
+        """Apply the next entry, given its `effects_of`."""
+        if entry.kind is EntryKind.COMMAND:
+            self._parts.discard()
+            if effects is not None:
+                self._runner.apply(effects)
+        else:
+            self._parts.apply(entry)
+            self._metadata = advance_metadata(self._metadata, entry)
+            self.attributes = Attributes(self._runner.rows, self._metadata.machine)
+        self.moment = Moment(entry.index, entry.time_ms)
+
+    def state(self) -> State:
+        attributes = Attributes(self._runner.rows.fork(), self._metadata.machine)
+        return State(attributes, self.moment, self.version)

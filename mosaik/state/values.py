@@ -1,0 +1,110 @@
+"""Decode values without the application's classes. A `Record` or an `EnumMember` stands in for each."""
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import timedelta, timezone
+from enum import Enum
+from typing import Any, Final
+
+from mosaik.machines.values.classes import Classes, Header, Layout
+from mosaik.machines.values.shapes import FIELDS_SET, STANDARD, Names, Shape
+from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
+
+#: These containers sort their keys, which a stand-in does not support.
+_UNSORTED: Final = {"Table": "dict", "StableSet": "set", "StableFrozenSet": "frozenset"}
+
+
+@dataclass(frozen=True)
+class Record:
+    """An instance of one of the application's classes.
+
+    Attributes:
+        type_name: The name of the class.
+        fields: The values by field name. A field with `Since` is left out while it has its default. A
+            class from `register_type` has the one field "value".
+    """
+
+    type_name: str
+    fields: dict[str, Any]
+
+    def __hash__(self) -> int:
+        return hash(frozenset(self.fields.items()))  # The fields of a key are immutable.
+
+
+@dataclass(frozen=True)
+class EnumMember:
+    """A member of one of the application's enums.
+
+    Attributes:
+        type_name: The name of the enum.
+        name: The member's name. Combined flags have a name such as "READ|WRITE".
+        value: Its value if that is a number, text or bytes, and otherwise None.
+    """
+
+    type_name: str
+    name: str
+    value: Any
+
+
+class NoValue(Enum):
+    """What takes the place of a row's value if there is none to show.
+
+    Attributes:
+        ABSENT: The row does not exist.
+        DEFAULT: The attribute has its declared default, which only the application's code holds.
+    """
+
+    ABSENT = "absent"
+    DEFAULT = "default"
+
+
+class _StandIn(Shape):
+    """A class of the application. `cls` is its name, and `recorded` has its parts in the `RowSchema`."""
+
+    def __init__(self, name: str, recorded: dict[str, str]) -> None:
+        super().__init__(name)
+        self._recorded = recorded
+
+    def new(self) -> Any:
+        return Record(self.cls, {})
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        if len(names) == 1 and self._is_member(names[0], parts[0]):
+            return EnumMember(self.cls, names[0], parts[0])
+        if self.cls == "TzInfo" and not names:  # pydantic gives a parsed time this kind of zone.
+            return timezone(timedelta(seconds=parts[0]))
+        record = empty or self.new()
+        fields: dict[str, Any] = record.fields
+        fields.update(zip(names or ("value",), parts, strict=False))
+        if fields.pop(FIELDS_SET, None) is not None:
+            fields.update(fields.pop("__pydantic_extra__", None) or {})
+            fields.update(fields.pop("__pydantic_private__", None) or {})
+        return record
+
+    def _is_member(self, name: str, value: Any) -> bool:
+        """Tell an enum from a record with one field, whose header looks the same."""
+        if recorded := self._recorded.get(name):
+            return recorded in (name, repr(value))
+        return not name.isidentifier()  # a combination of flags
+
+
+class StandIns(Classes):
+    """Reads values of any class, given the record of the version in force."""
+
+    def __init__(self, record: MachineRecord) -> None:
+        super().__init__((), across_versions=True)
+        self._types = dict(record.types)
+
+    def is_current(self, encoded: bytes) -> bool:
+        return True  # Nothing is written back.
+
+    def _layout(self, header: Header) -> Layout:
+        if header.is_factory:
+            return super()._layout(header)
+        if header.module == ".":
+            shape = STANDARD[_UNSORTED.get(header.name, header.name)]
+        else:
+            recorded = self._types.get(f"{ROW_SCHEMA}{header.module}:{header.name}", "{}")
+            shape = _StandIn(header.name, json.loads(recorded))
+        return Layout(shape, header.names, header.has_identity)

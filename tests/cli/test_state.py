@@ -1,0 +1,102 @@
+"""``mosaik state``, and the rows in ``mosaik log dump``."""
+
+import asyncio
+import json
+import shutil
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from mosaik import EncryptionKey, Machine, Network, Operator, command
+from mosaik.cli import main
+from tests.client.member import ALONE, KEY
+from tests.groups.runtime.snapshots.harness import running
+
+Run = Callable[..., Awaitable[str]]
+ANN = '{"@": "Ticket", "holder": "ann"}'
+
+
+@dataclass
+class Ticket:
+    holder: str
+
+
+class Seats(Machine, name="seats"):
+    sold: dict[str, Ticket] = {}
+
+    @command
+    def sell(self, seat: str, to: str) -> Ticket:
+        self.sold[seat] = Ticket(to)
+        return self.sold[seat]
+
+    @command
+    def refund(self, seat: str) -> None:
+        del self.sold[seat]
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
+    async def run(line: str, status: int = 0) -> str:
+        assert await asyncio.to_thread(main, line.split()) == status, capsys.readouterr()
+        return capsys.readouterr()[1 if status else 0]
+
+    monkeypatch.chdir(tmp_path)
+    return run
+
+
+@pytest.mark.real_time
+async def test_state_reads_an_encrypted_group_and_its_backup_only_with_the_key(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    KEY.write_file("group.key")
+    secret = EncryptionKey.generate()
+    secret.write_file("data.key")
+    async with Network("app", data_dir="node", encryption_key=secret) as network:
+        builder = network.groups().with_key(KEY).with_consensus_config(ALONE)
+        group = builder.with_state_machine(Seats()).with_log_storage("sqlite").join()
+        await group.when().online()
+        await group.execute(Seats.sell("A1", "ann"))
+        sold = (await group.snapshot()).index
+        await group.execute_many([Seats.sell("\x1b", "bob"), Seats.refund("A1")])
+        await group.backup("backup")
+        running = f"--network app --bootstrap {network.addresses[0]} --key-file group.key"
+        for source in (running, "--from backup"):
+            assert "--encryption-key-file" in await run(f"state show {source}", 1)
+            options = f"{source} --encryption-key-file data.key"
+            assert "sold       dict  1 " in await run(f"state show {options}")
+            assert (
+                await run(f"state show sold --at {sold} {options}") == f"KEY  VALUE\nA1   {ANN}\n"
+            )
+            history = await run(f"state history sold A1 {options}")
+            assert history.endswith(f'Z  -  refund(seat="A1")\n  - sold["A1"] = {ANN}\n')
+        async with Operator("app", bootstrap=network.addresses, key=KEY) as operator:
+            assert (await operator.state(encryption_keys=[secret])).count("sold") == 1
+    assert await run(f"state show {running}", 3)
+    options = "--from backup --encryption-key-file data.key"
+    assert "\\x1b" in await run(f"state show sold {options}")
+    assert "has no row 'A1'" in await run(f"state show sold A1 {options}", 5)
+    assert "it has sold" in await run(f"state show seats {options}", 1)
+    assert f'- sold["A1"] = {ANN}' in await run("log dump backup --encryption-key-file data.key")
+    monkeypatch.setenv("FORCE_COLOR", "1")  # The progress bar must leave the rows in the pipe.
+    assert json.loads(await run(f"state show sold --json {options}"))["value"]["holder"] == "bob"
+    change = json.loads(await run(f"state history sold A1 --json {options}"))
+    assert (change["index"], change["arguments"]) == (sold + 2, {"seat": "A1"})
+    assert (change["before"], "after" in change) == (json.loads(ANN), False)
+
+
+@pytest.mark.real_time
+async def test_dump_of_a_pruned_store_shows_rows_or_without_its_snapshot_attributes(
+    run: Run, tmp_path: Path
+) -> None:
+    async with running(tmp_path / "node", Seats(), keep=1) as group:
+        await group.execute(Seats.sell("A1", "bob"))
+        index = (await group.snapshot()).index
+        await group.execute_many([Seats.sell("A1", "ann"), Seats.refund("A1")])
+    dump = "log dump sqlite --data-dir node"
+    assert f"-> {ANN}\n" in await run(dump)
+    entry = json.loads(await run(f"{dump} --json --from {index + 2} --to {index + 2}"))
+    assert entry["changes"] == [{"attribute": "sold", "key": "A1", "before": json.loads(ANN)}]
+    shutil.rmtree("node/snapshots")
+    assert (await run(dump)).count("changes sold") == 2
