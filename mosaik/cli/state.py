@@ -27,7 +27,6 @@ from mosaik.cli.output import (
 )
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.client.operator import Operator
-from mosaik.primitives.encryption import keys_in_use
 from mosaik.state import RowChange, State, StateReader
 from mosaik.state.text import key_text, to_json, value_text
 from mosaik.storage.backup.point import format_time, parse_point
@@ -130,7 +129,7 @@ def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> No
 @contextmanager
 def _open(backup: Path | None, **options: Any) -> Generator[StateReader]:
     """Read the given backup, or else one from the running group."""
-    read = partial(StateReader, encryption_keys=keys_in_use().keys, progress=progress_bar)
+    read = partial(StateReader, progress=progress_bar)
     if backup is None:
         with TemporaryDirectory(prefix="mosaik-") as directory:
             backup = Path(directory, "fetched")

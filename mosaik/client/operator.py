@@ -223,7 +223,7 @@ class Operator:
         at: int | datetime | str | None = None,
         *,
         member: PeerId | str | None = None,
-        encryption_keys: Iterable[EncryptionKey] = (),
+        encryption_key: EncryptionKey | None = None,
     ) -> State:
         """Return the state of a `Machine`, with every command that was acknowledged before the call.
 
@@ -233,10 +233,10 @@ class Operator:
         Args:
             at: Return the state at this earlier index or time instead; see `StateReader.state`.
             member: The member to read from, as for `status`.
-            encryption_keys: If the member encrypts its data, keys that include its current one.
+            encryption_key: The key with which the member encrypts its data, if it does.
         """
         point = None if at is None else parse_point(at)
-        async with self._reader(member, encryption_keys, history=point is not None) as reader:
+        async with self._reader(member, encryption_key, history=point is not None) as reader:
             return await run_in_thread(lambda: reader.state(point))
 
     async def state_history(
@@ -245,13 +245,13 @@ class Operator:
         key: Any = ...,
         *,
         member: PeerId | str | None = None,
-        encryption_keys: Iterable[EncryptionKey] = (),
+        encryption_key: EncryptionKey | None = None,
     ) -> AsyncGenerator[RowChange, None]:
         """Yield each retained change of an attribute or of one row, oldest first.
 
         See `StateReader.history` and `state` for the arguments and the errors.
         """
-        async with self._reader(member, encryption_keys, history=True) as reader:
+        async with self._reader(member, encryption_key, history=True) as reader:
             with closing(reader.history(attribute, key)) as changes:
 
                 def read() -> list[RowChange]:
@@ -263,12 +263,12 @@ class Operator:
 
     @asynccontextmanager
     async def _reader(
-        self, member: PeerId | str | None, keys: Iterable[EncryptionKey], *, history: bool
+        self, member: PeerId | str | None, key: EncryptionKey | None, *, history: bool
     ) -> AsyncGenerator[StateReader, None]:
         directory = await run_in_thread(lambda: TemporaryDirectory(prefix="mosaik-"))
         try:
             path, _ = await self.backup(directory.name, member, history=history)
-            yield await run_in_thread(lambda: StateReader(path, encryption_keys=keys))
+            yield await run_in_thread(lambda: StateReader(path, encryption_key=key))
         finally:
             await run_to_completion(run_in_thread(directory.cleanup))
 

@@ -6,12 +6,12 @@ from contextlib import closing
 from datetime import datetime
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.errors import ConfigError
-from mosaik.primitives.encryption import EncryptionKey, using_keys
+from mosaik.primitives.encryption import EncryptionKey, keys_in_use, using_keys
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import Digest, short
 from mosaik.state.attributes import unknown_attribute
@@ -32,7 +32,7 @@ class StateReader:
     Args:
         backup: The backup's file.
         group: The group's id, or a prefix of it in hex. Needed only if the backup holds several groups.
-        encryption_keys: For an encrypted backup, keys that include its own.
+        encryption_key: The key of an encrypted backup.
         progress: Called with the label of each phase, and its number of entries or None. It returns a
             context manager, whose value is called with the entries read since the previous call.
 
@@ -53,11 +53,13 @@ class StateReader:
         backup: str | os.PathLike[str],
         *,
         group: Digest | str = "",
-        encryption_keys: Iterable[EncryptionKey] = (),
+        encryption_key: EncryptionKey | None = None,
         progress: ProgressTracker = no_progress,
     ) -> None:
         self._path = Path(backup)
-        self._keys = tuple(encryption_keys)
+        if not isinstance(cast("object", encryption_key), EncryptionKey | None):
+            raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
+        self._keys = (encryption_key,) if encryption_key else keys_in_use().keys
         self._progress = progress
         with using_keys(self._keys), progress("checking the backup", None) as advance:
             contents = check_backup(self._path, advance)

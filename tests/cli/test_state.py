@@ -72,7 +72,7 @@ async def test_state_reads_an_encrypted_group_and_its_backup_only_with_the_key(
             history = await run(f"state history sold A1 {options}")
             assert history.endswith(f'Z  -  refund(seat="A1")\n  - sold["A1"] = {ANN}\n')
         async with Operator("app", bootstrap=network.addresses, key=KEY) as operator:
-            assert (await operator.state(encryption_keys=[secret])).count("sold") == 1
+            assert (await operator.state(encryption_key=secret)).count("sold") == 1
     assert await run(f"state show {running}", 3)
     options = "--from backup --encryption-key-file data.key"
     assert "\\x1b" in await run(f"state show sold {options}")

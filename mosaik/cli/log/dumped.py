@@ -78,7 +78,10 @@ def _in_backup(path: Path, log: LogHeader) -> DumpedLog:
             if entry.index >= first:
                 yield entry
 
-    return DumpedLog(read, base, lambda _: read_snapshot_chunks(path, log))
+    def read_base(_: SnapshotRef) -> Iterator[bytes]:
+        return read_snapshot_chunks(path, log)
+
+    return DumpedLog(read, base, read_base)
 
 
 class ChangedRows:
