@@ -100,13 +100,16 @@ class _Overrides(msgspec.Struct, frozen=True, omit_defaults=True):
 class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
     """The `[snapshots]` section: the settings of `mosaik.SnapshotPolicy`, which documents them.
 
-    Sizes are in bytes, and unset settings keep their defaults. They apply to this node only.
+    Sizes are in bytes, `history` is in seconds, and unset settings keep their defaults. They apply to
+    this node only.
     """
 
     enabled: bool | None = None
     entries: _Positive | None = None
     size: _Positive | None = None
     keep: Annotated[int, msgspec.Meta(ge=1, le=100)] | None = None
+    history: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    history_size: _Positive | None = None
     url: str | None = None
     rate: _Positive | None = None
 

@@ -341,7 +341,7 @@ class RunningGroup:
             if self._stop.is_set():
                 return
             self._interrupt = self._loop.create_future()
-            self.snapshots.attach(self._open_archive(opened), opened.checksum_at)
+            self.snapshots.attach(self._open_archive(opened), opened)
             self.opened = opened
             self.files.attach(opened)
             self.guard.attach(opened.describe().url, opened.logs_with_commands)

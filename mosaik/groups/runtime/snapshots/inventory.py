@@ -12,6 +12,7 @@ by mistake, or restored from a backup, while another store still needs that file
 The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
+With ``history``, `Retention` has less pruned, and every snapshot from which the log continues is kept.
 """
 
 import asyncio
@@ -207,6 +208,12 @@ class Inventory:
         keep = self._policy.keep
         return indices[-keep] if len(indices) >= keep else 0
 
+    def starts(self, new: SnapshotRef) -> list[SnapshotRef]:
+        """Return the states from which the log continues, oldest first and up to ``new``."""
+        start = max(self.pruned_index, self.pruning_to)
+        older = [each for each in (_START, *self.valid) if start <= index_of(each) < index_of(new)]
+        return [*older, new]
+
     def prunable(self, target: int, retain_index: int, applied_bytes: int, state_size: int) -> int:
         """Return how much of ``target`` may be pruned now, given the members that are catching up.
 
@@ -217,6 +224,8 @@ class Inventory:
         if held >= target:
             return target
         limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * max(self._policy.size, state_size))
+        if self._policy.history:  # A backup with history starts that much further back.
+            limit += self._policy.history_size
         expired = [index for index, at in self._marks if applied_bytes - at > limit]
         return min(target, max([held, *expired]))
 
@@ -236,7 +245,10 @@ class Inventory:
             self.valid = [
                 each
                 for each in self.valid
-                if each in newest or each in self._pinned or index_of(each) + 1 == retain_index
+                if self._policy.history
+                or each in newest
+                or each in self._pinned
+                or index_of(each) + 1 == retain_index
             ]
             recorded = [] if self.recorded is None else [self.recorded]
             needed = [*recorded, *self.valid, *self._pending, *self._pinned]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, cast
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -48,7 +49,7 @@ class Replica(Runtime):
         super().__init__(self.machine, QUICK)
         self.archive = SnapshotArchive(MemorySnapshotStore(), group=bytes(32), peer=bytes(32))
         self.reads: list[Callable[[list[Entry[Any]]], None]] = []
-        self.snapshots.attach(self.archive, self._checksum_at)
+        self.snapshots.attach(self.archive, Mock(checksum_at=self._checksum_at))
         self.driver.attach(cast("Any", self.core), cast("Any", self))
 
     async def _checksum_at(self, index: int) -> int:
