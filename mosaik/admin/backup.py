@@ -28,6 +28,7 @@ from mosaik.storage.backup.format import (
     stream_backup,
     truncate_header,
 )
+from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log
@@ -75,6 +76,7 @@ def back_up_store(
             logs = [
                 (msgspec.structs.replace(header, snapshot=find(log)), log) for header, log in logs
             ]
+        logs = [(_with_key_floor(header, files.data_dir), log) for header, log in logs]
         headers = [header for header, _ in logs]
         if not headers:
             raise ConfigError(f"{redacted} holds no logs")
@@ -89,6 +91,11 @@ def back_up_store(
             chunks = encrypt_backup(keys_in_use().keys, chunks)
             size = run_blocking(lambda: write_backup(path, chunks))
     return BackupResult(path, size, headers)
+
+
+def _with_key_floor(header: LogHeader, data_dir: Path | None) -> LogHeader:
+    floor = KeyFloor(data_dir, header.identity.group).read() if data_dir else 0
+    return msgspec.structs.replace(header, key_floor=floor)
 
 
 def _inline_runner(advance: Callable[[int], None]) -> BlockingRunner:

@@ -19,7 +19,7 @@ and is restored as an empty log.
 After a permanent quorum loss no learner can be added. Only then is `force_new_cluster` appropriate:
 it starts a *new cluster* from the log, with the restored replica as the only voter. The new cluster
 id keeps the messages of old and new replicas apart. An old replica that returns reports that the
-clusters have diverged.
+clusters have diverged. A new cluster may also start from a prefix of the log; see `mosaik.admin.rewind`.
 
 A snapshot is stored under the restored node's name before the log refers to it. For a new cluster it
 also gets the new cluster id, because a member installs only snapshots of its own cluster. Its
@@ -49,10 +49,12 @@ from mosaik.admin.progress import (
     ignore_progress,
     index_reporter,
     no_progress,
+    warn,
 )
+from mosaik.admin.rewind import Rewind
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import ConfigError, UnexpectedStore
-from mosaik.primitives.encryption import using_keys
+from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import Digest, short
@@ -68,11 +70,13 @@ from mosaik.primitives.membership import (
 from mosaik.storage.backup.format import (
     BackupContents,
     LogHeader,
+    is_encrypted,
     read_runs,
     read_snapshot,
     read_snapshot_chunks,
 )
 from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.storage.data_dir.store_check import StoreCheck
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.registry import open_storage
@@ -196,24 +200,24 @@ def restore_log(
     files: SnapshotFiles,
     *,
     new_cluster: bool = False,
+    rewind: Rewind | None = None,
     replaces: bytes = b"",
     report: ProgressCallback = ignore_progress,
 ) -> LogHeader:
     """Restore one log of a backup as a new replica, quarantined. Return its header, for `activate_logs`."""
-    restored = as_new_replica(header, peer, replaces)
+    restored = as_new_replica(rewind.header if rewind else header, peer, replaces)
     if new_cluster:
         force_new_cluster(restored, 0)  # a dry run, to fail before anything is written
     warn_if_fenced(header)
     log = begin_log(store, restored)
     if restored.count:
-        for run in read_runs(backup, header):
+        for run in rewind.runs(backup) if rewind else read_runs(backup, header):
             log.append(run)
             report(len(run))
     if new_cluster:
         settings = reconfigured_settings(log, restored.snapshot, restored)
-        restored, entry = force_new_cluster(
-            restored, last_time_ms(log, restored.snapshot), settings
-        )
+        time_ms = rewind.time_ms if rewind else last_time_ms(log, restored.snapshot)
+        restored, entry = force_new_cluster(restored, time_ms, settings)
         log.append([entry])
     if (ref := restored.snapshot) is not None:
         if new_cluster:
@@ -238,6 +242,12 @@ class RestoreResult(NamedTuple):
     peer: bytes
     logs: list[LogHeader]
     snapshots: str = ""
+
+
+def warn_if_unencrypted(backup: Path) -> None:
+    """Warn if there is an encryption key, but the backup was made without one."""
+    if keys_in_use().keys and not is_encrypted(backup):
+        warn(f"{backup} is not encrypted, so the key does not show that it is genuine")
 
 
 def select_new_clusters(contents: BackupContents, prefixes: Sequence[str]) -> list[bytes]:
@@ -268,6 +278,7 @@ def restore_store(
     data_dir: Path | None = None,
     snapshots: str | None = None,
     new_clusters: Collection[bytes] = (),
+    rewinds: Collection[Rewind] = (),
     allow_group_access: bool = False,
     progress: ProgressTracker = no_progress,
 ) -> RestoreResult:
@@ -275,7 +286,9 @@ def restore_store(
 
     A node key is created in ``data_dir`` if there is none. Without a directory, the store belongs to
     the node that was backed up. Each of ``new_clusters`` starts with this node as the only voter.
+    Those with one of ``rewinds`` start from its point.
     """
+    plans = {each.header.identity.group: each for each in rewinds}
     require_file_owner(url, data_dir=data_dir)
     files = SnapshotFiles(url, data_dir, snapshots)
     with_snapshot = [header for header in contents.logs if header.snapshot is not None]
@@ -291,7 +304,10 @@ def restore_store(
             # The node's previous store may still exist. Resetting it must not delete the new snapshot.
             if files.list_valid(identity := as_new_replica(header, peer).identity):
                 files.mark_shared(identity)
-        total = sum(header.count for header in contents.logs)
+        for header in contents.logs:
+            _retire_keys(header, files.data_dir)
+        whole = [header for header in contents.logs if header.identity.group not in plans]
+        total = sum(header.count for header in whole) + sum(each.header.count for each in rewinds)
         with warn_if_incomplete(redacted), progress("restoring", total) as advance:
             # Quarantine all logs first: a node that finds no log for a group creates an empty one.
             for header in contents.logs:
@@ -304,6 +320,7 @@ def restore_store(
                     peer,
                     files,
                     new_cluster=header.identity.group in new_clusters,
+                    rewind=plans.get(header.identity.group),
                     replaces=_expected_store_id(data_dir, header),
                     report=advance,
                 )
@@ -325,6 +342,16 @@ def restore_store(
                 check = StoreCheck(data_dir.absolute(), header.identity)
                 check.adopt(url, store.log(header.identity))
     return RestoreResult(redacted, peer, logs, files.url if with_snapshot else "")
+
+
+def _retire_keys(header: LogHeader, data_dir: Path | None) -> None:
+    if header.key_floor and data_dir is not None:
+        KeyFloor(data_dir, header.identity.group).raise_to(header.key_floor)
+    elif header.key_floor:
+        warn(
+            f"group {short(header.identity.group)} has retired a key, which cannot be recorded without "
+            "--data-dir; run `mosaik key rotate prune` on the key file before you start the node"
+        )
 
 
 def _load_peer_id(data_dir: Path, allow_group_access: bool) -> bytes:

@@ -18,13 +18,15 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, closing
 from datetime import datetime
 from itertools import islice
+from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, cast
 
 import msgspec
 
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.validation import Seconds, seconds
+from mosaik.admin.rewind import RewindReport, plan_rewinds
 from mosaik.client.connection import authenticate
 from mosaik.client.search import MemberSearch, most_specific
 from mosaik.client.settings import (
@@ -66,13 +68,13 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines.declarations.schedule import check_timer_key
-from mosaik.primitives.encryption import EncryptionKey
+from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.state import RowChange, State, StateReader
 from mosaik.storage.backup.file import backup_path, write_backup
-from mosaik.storage.backup.format import verify_stream
+from mosaik.storage.backup.format import check_backup, verify_stream
 from mosaik.storage.backup.point import parse_point
 from mosaik.transport.contract import Link, Transport
 
@@ -271,6 +273,75 @@ class Operator:
             yield await run_in_thread(lambda: StateReader(path, encryption_key=key))
         finally:
             await run_to_completion(run_in_thread(directory.cleanup))
+
+    @staticmethod
+    async def restore(
+        backup: str | os.PathLike[str],
+        url: str,
+        *,
+        data_dir: str | os.PathLike[str],
+        new_cluster: bool = False,
+        until: int | datetime | str | None = None,
+        groups: Sequence[str] = (),
+        snapshots: str | None = None,
+        encryption_key: EncryptionKey | None = None,
+        dry_run: bool = False,
+    ) -> list[RewindReport]:
+        """Create the store of a stopped node from a backup, as ``mosaik log restore`` does.
+
+        It needs no connection, so call it on the class. Cancelling the call does not stop the restore.
+
+        Args:
+            backup: A file on this host. It is not changed.
+            url: The new store's URL, or the name of a backend.
+            data_dir: The node's data directory. It is created if necessary.
+            new_cluster: Start a new cluster with this node as the only voter. Otherwise the node joins
+                the existing cluster as a new replica.
+            until: With ``new_cluster``, the index of the last entry to keep, or a time with a time zone.
+                Revoked credentials and retired keys stay so.
+            groups: With ``new_cluster``, the hex ids of the groups to which it applies, or prefixes of
+                them. It is needed if the backup holds several.
+            snapshots: The URL of the node's snapshot store, unless that is in ``data_dir``.
+            encryption_key: Decrypts the backup, and encrypts the new store.
+            dry_run: Check the backup and the point, and write nothing.
+
+        Returns:
+            What ``until`` leaves out of each group. Without it, the list is empty.
+
+        Raises:
+            NotRetained: The backup does not hold the state at ``until``.
+            ConfigError: The arguments do not fit each other or the backup.
+            StorageError: The backup cannot be read, or the store cannot be created.
+        """
+        point = None if until is None else parse_point(until)
+        if not isinstance(cast("object", encryption_key), EncryptionKey | None):
+            raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
+        if groups and (isinstance(groups, str) or not new_cluster):
+            raise ConfigError("groups must be a list of ids, and requires new_cluster=True")
+
+        def run() -> list[RewindReport]:
+            # Other operations need none of the offline tools, which are slow to import.
+            from mosaik.admin.restore import restore_store, select_new_clusters, warn_if_unencrypted
+
+            path = Path(backup)
+            with using_keys((encryption_key,) if encryption_key else ()):
+                contents = check_backup(path)
+                warn_if_unencrypted(path)
+                clusters = select_new_clusters(contents, groups) if new_cluster else []
+                rewinds = plan_rewinds(path, contents, clusters, point)
+                if not dry_run:
+                    restore_store(
+                        path,
+                        contents,
+                        url,
+                        data_dir=Path(data_dir),
+                        snapshots=snapshots,
+                        new_clusters=clusters,
+                        rewinds=rewinds,
+                    )
+            return [each.report for each in rewinds]
+
+        return await asyncio.to_thread(run)
 
     async def remove(self, member: PeerId | str) -> PeerId:
         """Remove a member that has stopped, and return its id.

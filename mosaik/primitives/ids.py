@@ -13,6 +13,8 @@ from blake3 import blake3
 __all__ = ["Digest", "PeerId"]
 
 DIGEST_SIZE: Final = 32
+#: The bytes at the end of a group id that are its family; see `GroupConfig`.
+FAMILY_SIZE: Final = 8
 
 
 class Digest(bytes):

@@ -361,7 +361,7 @@ async def test_backup_holds_every_acknowledged_command(tmp_path: Path) -> None:
 async def test_faulty_backup_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
-    async def stream(*_: object) -> AsyncGenerator[bytes, None]:
+    async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
         yield data[:20]
         if fault == "interrupted":
             (link,) = node.network.groups()._clients._operators
@@ -381,7 +381,7 @@ async def test_faulty_backup_leaves_no_file(
 async def test_member_refuses_a_third_backup_and_still_serves_its_status(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def stream(*_: object) -> AsyncGenerator[bytes, None]:
+    async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
         yield b"x"
 
     monkeypatch.setattr(operations, "stream_group", stream)
@@ -399,7 +399,7 @@ async def test_member_refuses_a_third_backup_and_still_serves_its_status(
 async def test_member_sends_one_window_to_a_stalled_operator_and_then_ends_the_backup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def stream(*_: object) -> AsyncGenerator[bytes, None]:
+    async def stream(*_args: object) -> AsyncGenerator[bytes, None]:
         for _ in range(100):
             yield b"x"
 

@@ -35,6 +35,11 @@ class JournalV2(Journal, version=2):
         return sum(self.numbers)
 
 
+class Damaging(Journal, version=2):
+    def migrate(self, version: int) -> None:
+        self.numbers = []
+
+
 class Faulty(Journal):
     """Loses the effects of every command. Its own code could not make it differ."""
 

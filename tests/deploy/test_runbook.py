@@ -255,6 +255,39 @@ def test_cluster_is_recovered_from_one_node_and_then_restored_from_a_backup(site
         assert before_backup <= load.counts()[0] <= after_backup + WRITERS < acknowledged
 
 
+def test_cluster_returns_to_the_state_before_a_bad_release(site: Site) -> None:
+    save, find, preview, set_aside, restore, start_other = blocks(
+        "A bad release has damaged the data"
+    )
+    first = site.nodes[0]
+    site.start(*site.nodes)
+    site.check(first)
+    with site.load() as load:
+        pass
+    good = load.counts()[-1]
+    for host in site.nodes:
+        host.kill()
+        site.install(host, "journal:Damaging")
+    site.start(*site.nodes)
+    site.check(first)
+    site.follow(first, ["mosaik upgrade", "mosaik snapshot"])
+
+    site.follow(first, save)
+    changes = site.follow(first, find, ATTRIBUTE="numbers")
+    point = str(int(re.findall(r"^(\d+)  ", changes, re.MULTILINE)[-1]) - 1)
+    said = site.follow(first, preview, ATTRIBUTE="numbers", POINT=point)
+    assert "from machine version 1 to 2" in said
+    for host in site.nodes:
+        site.follow(host, set_aside)
+        site.install(host, "journal:Journal")
+    site.follow(first, restore, POINT=point)
+    for host in site.nodes[1:]:
+        site.follow(host, start_other)
+    site.check(first)
+    with site.load() as load:
+        assert load.counts()[0] == good
+
+
 def test_node_of_a_second_cluster_is_reported_and_rejoins(site: Site) -> None:
     set_aside, start = blocks("Split cluster")
     (back_up,) = blocks("Back up")

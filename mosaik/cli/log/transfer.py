@@ -5,10 +5,17 @@ from pathlib import Path
 from typing import Final
 
 import click
+import msgspec
 
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.copy import copy_store
-from mosaik.admin.restore import RestoreResult, restore_store, select_new_clusters
+from mosaik.admin.restore import (
+    RestoreResult,
+    restore_store,
+    select_new_clusters,
+    warn_if_unencrypted,
+)
+from mosaik.admin.rewind import RewindReport, plan_rewinds
 from mosaik.cli.options import (
     data_dir_option,
     encryption_option,
@@ -25,13 +32,14 @@ from mosaik.cli.output import (
     format_size,
     print_json,
     print_lines,
+    print_result,
     print_warning,
     progress_bar,
 )
 from mosaik.errors import ConfigError
-from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.ids import short
-from mosaik.storage.backup.format import check_backup, is_encrypted
+from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.point import format_time, parse_point
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
 
@@ -145,6 +153,10 @@ _NEW_CLUSTER_WARNING: Final = (
     "acknowledged writes that are not in this backup will be lost. Surviving members",
     "belong to the old cluster; run `mosaik log reset` on them to join the new one.",
 )
+_REWIND_WARNING: Final = (
+    "This node will be the only voter. Acknowledged writes after the point will be lost.",
+    "Stop the other members, and run `mosaik log reset` on them to join the new cluster.",
+)
 
 
 @click.command()
@@ -164,6 +176,12 @@ _NEW_CLUSTER_WARNING: Final = (
     multiple=True,
     help="The group for --new-cluster, if the backup holds several; repeatable.",
 )
+@click.option(
+    "--until",
+    metavar="INDEX|TIME",
+    help="Start the new cluster from the state at this point, and leave out all later entries.",
+)
+@click.option("--dry-run", is_flag=True, help="Check the backup and the point, and write nothing.")
 @yes_option
 @group_access_option
 @encryption_option
@@ -175,6 +193,8 @@ def restore(
     snapshots: str | None,
     new_cluster: bool,
     groups: tuple[str, ...],
+    until: str | None,
+    dry_run: bool,
     yes: bool,
     allow_group_access: bool,
     as_json: bool,
@@ -183,16 +203,27 @@ def restore(
 
     The store belongs to the node whose key is in --data-dir, or else to the node that was backed up. It
     joins its groups as a new replica, and votes only after the leader has promoted it.
+
+    --until names the last entry to keep, or a time such as 2026-03-01T14:30:00Z. The command first says what
+    it will leave out. Revoked credentials and retired keys stay so.
     """
+    point = None if until is None else parse_point(until)
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
     with progress_bar("checking the backup", None) as advance:
         contents = check_backup(file, advance)
-    if keys_in_use().keys and not is_encrypted(file):
-        print_warning(f"{file} is not encrypted, so the key does not show that it is genuine")
+    warn_if_unencrypted(file)
     original_peer = contents.header.peer
     if groups and not new_cluster:
         raise ConfigError("--group requires --new-cluster")
     new_clusters = select_new_clusters(contents, [*map(group_id_of, groups)]) if new_cluster else []
+    rewinds = plan_rewinds(file, contents, new_clusters, point, progress_bar)
+    reports = [each.report for each in rewinds]
+    for report in reports:
+        click.echo("\n".join(_rewind_lines(report)), err=True)
+    planned = {"until": msgspec.to_builtins(reports)} if reports else {}
+    if dry_run:
+        print_result(planned, f"{file} is intact. Nothing was written.", as_json=as_json)
+        return
     if data_dir is not None and not (data_dir / KEY_NAME).exists():
         print_warning(
             f"{data_dir} has no node key, so the store will belong to a new node; the backup is of node "
@@ -200,7 +231,7 @@ def restore(
         )
     if new_clusters and not yes:
         affected = [f"Forcing a new cluster for group {short(group)}." for group in new_clusters]
-        confirm([*affected, *_NEW_CLUSTER_WARNING], "new")
+        confirm([*affected, *(_REWIND_WARNING if rewinds else _NEW_CLUSTER_WARNING)], "new")
     result = restore_store(
         file,
         contents,
@@ -208,13 +239,35 @@ def restore(
         data_dir=data_dir,
         snapshots=snapshots,
         new_clusters=new_clusters,
+        rewinds=rewinds,
         allow_group_access=allow_group_access,
         progress=progress_bar,
     )
     if as_json:
-        print_json(_as_json(result))
+        print_json(_as_json(result) | planned)
     else:
         print_lines(_lines(result, original_peer))
+
+
+def _rewind_lines(report: RewindReport) -> Iterator[str]:
+    group = short(bytes.fromhex(report.group))
+    yield f"Group {group} returns to index {report.index} ({format_time(report.time)})."
+    if report.index == report.last_index:
+        yield "  Left out: nothing, because the backup ends there."
+    else:
+        yield (
+            f"  Left out: entries {report.index + 1} to {report.last_index} "
+            f"({format_time(report.last_time)}), with {format_count(report.commands_left_out, 'command')}."
+        )
+    if report.version != report.last_version:
+        yield (
+            f"  Left out: the upgrade from machine version {report.version} to {report.last_version}. "
+            "The newer code would migrate again."
+        )
+    if report.revoked:
+        yield f"  Still revoked: {', '.join(map(repr, report.revoked))}."
+    if not report.is_committed:
+        yield "  The backup is of a stopped node. Its last entries may never have been committed."
 
 
 def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:

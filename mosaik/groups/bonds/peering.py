@@ -28,8 +28,8 @@ from mosaik.errors import GroupError
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.connection import ConnectionHost, SharedConnection
 from mosaik.groups.bonds.dialer import DialLimit
-from mosaik.groups.config import FAMILY_SIZE, GroupConfig
-from mosaik.primitives.ids import Digest, PeerId
+from mosaik.groups.config import GroupConfig
+from mosaik.primitives.ids import FAMILY_SIZE, Digest, PeerId
 from mosaik.primitives.peer import (
     BADGE_SIZE,
     MAX_ENTRY_SIZE,

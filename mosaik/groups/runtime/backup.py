@@ -63,6 +63,8 @@ async def stream_group(running: RunningGroup, history: bool = False) -> AsyncGen
         committed = running.view.last_index
     else:
         await _wait_for_catch_up(running)
+        if history:
+            await running.snapshots.wait_for_scan()
         committed = running.host.applier.applied
     opened = running.opened
     if opened is None or running.view is None:
@@ -73,6 +75,7 @@ async def stream_group(running: RunningGroup, history: bool = False) -> AsyncGen
     pin = Inventory.pin_oldest if history else Inventory.pin_newest
     with nullcontext() if inventory is None else pin(inventory, committed) as snapshot:
         header = await opened.call(lambda: _read_header(opened, committed, snapshot))
+        header = msgspec.structs.replace(header, key_floor=running.config.keys.floor)
         logs = [(header, opened.storage)]
         pieces = stream_backup(
             head, logs, opened.call, lambda _: nullcontext(manager.require_inventory().archive)

@@ -18,20 +18,19 @@ the new key must be a majority. They then hold every committed entry, and can co
 
 import asyncio
 import logging
-import os
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from mosaik._util.fs import make_directory
 from mosaik._util.loops import run_io
 from mosaik.errors import StorageUnavailable
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.activity import Activity
+from mosaik.storage.data_dir.retired_keys import KeyFloor
 
 
 class RetiredKeys:
-    """The record of a group's floor in the data directory: an empty directory with the floor as its name.
+    """Keeps the `KeyFloor` in the data directory up to date.
 
     Creating the object retires the recorded keys. It raises `ConfigError` if that leaves none.
     """
@@ -39,23 +38,13 @@ class RetiredKeys:
     def __init__(self, config: GroupConfig, data_dir: Path | None, activity: Activity) -> None:
         self._keys: Final = config.keys
         self._activity: Final = activity
-        # The family outlasts a change of the group's parameters.
-        self._path: Final = data_dir and data_dir / "retired-keys" / config.family.hex()
-        self._on_disk = self._read()
+        self._record: Final = KeyFloor(data_dir, config.group_id) if data_dir else None
+        self._on_disk = self._record.read() if self._record else 0
         self._keys.retire_before(self._on_disk)
         self._recorded = self._keys.floor
         self._lock: Final = asyncio.Lock()
         self._saving: asyncio.Task[object] | None = None
         self._keys.watch(self._on_change)
-
-    def _read(self) -> int:
-        try:
-            names = os.listdir(self._path) if self._path else []
-        except FileNotFoundError:
-            return 0
-        except OSError as error:
-            raise self._failure(error) from error
-        return max((int(name) for name in names if name.isdecimal()), default=0)
 
     def _on_change(self) -> None:
         accepted = " and ".join(key.fingerprint.short for key in self._keys.accepted)
@@ -65,13 +54,10 @@ class RetiredKeys:
     async def save(self) -> StorageUnavailable | None:
         """Make the floor durable. If that fails, log the error and return it."""
         async with self._lock:
-            if self._path is not None and (floor := self._keys.floor) > self._recorded:
+            if self._record is not None and (floor := self._keys.floor) > self._recorded:
                 try:
-                    await run_io(
-                        self._path.parent, partial(make_directory, self._path / str(floor))
-                    )
-                except OSError as error:
-                    failure = self._failure(error)
+                    await run_io(self._record.path.parent, partial(self._record.raise_to, floor))
+                except StorageUnavailable as failure:
                     self._activity.record("keys_not_recorded", str(failure), logging.ERROR)
                     return failure
                 self._recorded = self._on_disk = floor
@@ -80,13 +66,7 @@ class RetiredKeys:
     def restore(self) -> list[Path]:
         """Record the floor again if its record was deleted, and return the record if so. This call blocks."""
         floor = self._on_disk
-        if self._path is None or not floor or self._read() >= floor:
+        if self._record is None or not floor or self._record.read() >= floor:
             return []
-        make_directory(self._path / str(floor))
-        return [self._path]
-
-    def _failure(self, error: OSError) -> StorageUnavailable:
-        return StorageUnavailable(
-            f"the record of retired group keys, {self._path}, is inaccessible: {error.strerror}; the "
-            "node needs a writable data directory with free space"
-        )
+        self._record.raise_to(floor)
+        return [self._record.path]

@@ -66,6 +66,7 @@ from mosaik.primitives.encryption import (
 from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
 from mosaik.primitives.ids import short
+from mosaik.primitives.position import Count
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import Decoder
@@ -119,6 +120,7 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
     """Everything about a log except its entries.
 
     ``term_starts`` has the first index and the term of each run of entries with the same term.
+    In a backup, the generations of the group key below ``key_floor`` are retired.
     """
 
     identity: LogIdentity
@@ -127,6 +129,7 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
     last_id: LogId
     term_starts: tuple[tuple[int, int], ...] = ()
     snapshot: SnapshotRef | None = None
+    key_floor: Count = 0
 
     @property
     def count(self) -> int:

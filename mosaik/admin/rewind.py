@@ -1,0 +1,198 @@
+"""Plan the restore of a backup up to a point. `mosaik.admin.restore` carries the plan out.
+
+Theory of operation
+-------------------
+A prefix of a log is a log, so going back needs no knowledge of the machine. Whatever is derived from the
+entries goes back with them: the version in force, the timers and the idempotency keys. A prefix may end
+within a migration. The new cluster discards those parts, as after the failure of a leader.
+
+Three things must not go back:
+
+* **Revocations.** Those after the point are appended to the prefix. They precede the new cluster's
+  configuration, so it never serves without them.
+* **Log time.** The appended entries have the time of the backup's last entry. A new cluster derives its
+  revisions, fencing tokens and session epochs from log time. So they exceed those that were left out,
+  even if this host's clock is behind.
+* **Retired group keys.** They are in the log's header, which every restore honors.
+"""
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress
+from mosaik.consensus import advance_metadata
+from mosaik.errors import CodecError, ConfigError
+from mosaik.primitives.access import MAX_REVOKED, access_codec
+from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata
+from mosaik.primitives.session_header import SessionOp
+from mosaik.storage.backup.format import BackupContents, LogHeader, read_runs, truncate_header
+from mosaik.storage.backup.point import Moment, Point, require_retained
+from mosaik.storage.store.state import log_id_of
+
+
+class RewindReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What a restore up to a point keeps of one group's log, and what it leaves out.
+
+    Attributes:
+        group: The group id, in hex.
+        index: The last entry that is kept.
+        time: The log time of that entry.
+        version: The machine version in force after it.
+        last_index: The last entry in the backup.
+        last_time: The log time of that entry.
+        last_version: The machine version in force after it.
+        commands_left_out: The number of commands after ``index``, including rejected and repeated ones.
+        revoked: The credentials that were revoked after ``index``. They stay revoked.
+        is_committed: False for the backup of a stopped node, whose last entries may be uncommitted.
+    """
+
+    group: str
+    index: int
+    time: datetime
+    version: int
+    last_index: int
+    last_time: datetime
+    last_version: int
+    commands_left_out: int
+    revoked: tuple[str, ...]
+    is_committed: bool
+
+
+class Rewind(NamedTuple):
+    """The plan for one log: its entries up to ``report.index``, and then ``revocations``.
+
+    ``header`` describes the result, and ``time_ms`` is the log time at which it continues.
+    """
+
+    header: LogHeader
+    revocations: list[Entry[Any]]
+    time_ms: int
+    report: RewindReport
+
+    def runs(self, backup: Path) -> Iterator[list[Entry[Any]]]:
+        """Yield the entries of the resulting log."""
+        for run in read_runs(backup, self.header):
+            if kept := [entry for entry in run if entry.index <= self.report.index]:
+                yield kept
+        if self.revocations:
+            yield self.revocations
+
+
+def plan_rewinds(
+    backup: Path,
+    contents: BackupContents,
+    new_clusters: Collection[bytes],
+    until: Point | None,
+    progress: ProgressTracker = no_progress,
+) -> list[Rewind]:
+    """Return a plan for each of ``new_clusters``, or none without a point. May raise `NotRetained`."""
+    if until is None:
+        return []
+    headers = [header for header in contents.logs if header.identity.group in new_clusters]
+    if not headers:
+        raise ConfigError(
+            "--until requires --new-cluster; a replica of the existing cluster would fetch the later "
+            "entries again"
+        )
+    if len(headers) > 1 and isinstance(until, int):
+        raise ConfigError(
+            f"each of the {len(headers)} groups has its own indices; give --until a time, or select "
+            "one group"
+        )
+    with progress("finding the point", sum(header.count for header in headers)) as advance:
+        return [_plan(backup, each, until, advance, hot=contents.header.hot) for each in headers]
+
+
+class _Position:
+    """The last entry that was read, and what the log up to it has established."""
+
+    def __init__(self, header: LogHeader) -> None:
+        snapshot = header.snapshot
+        self.id = snapshot.last_included if snapshot else LogId()
+        self.metadata = snapshot.metadata if snapshot else SnapshotMetadata()
+        self.moment = Moment(self.id.index, self.metadata.time_ms)
+
+    def advance(self, entry: Entry[Any]) -> None:
+        self.id = log_id_of(entry)
+        self.metadata = advance_metadata(self.metadata, entry)
+        self.moment = Moment(entry.index, entry.time_ms)
+
+
+class _LeftOut:
+    """The number of commands after the point, and the payloads of the revocations there."""
+
+    def __init__(self) -> None:
+        self.commands = 0
+        self.revoked: set[str] = set()
+        self.payloads: list[bytes] = []
+
+    def add(self, entry: Entry[Any]) -> None:
+        # The entry that the operator wants to be rid of may be one that no replica can decode.
+        with suppress(CodecError):
+            session = entry.session
+            if session is None or session.op is SessionOp.COMMAND:
+                self.commands += 1
+            elif session.op is SessionOp.ACCESS and len(self.revoked) < MAX_REVOKED:
+                names = access_codec.decode(session.change).revoked
+                if not names <= self.revoked:
+                    self.revoked |= names
+                    self.payloads.append(entry.payload)
+
+
+def _plan(
+    backup: Path, header: LogHeader, until: Point, advance: ProgressCallback, *, hot: bool
+) -> Rewind:
+    kept, last, left_out = _Position(header), _Position(header), _LeftOut()
+    first = kept.moment
+    for run in read_runs(backup, header):
+        advance(len(run))
+        for entry in run:
+            if entry.index <= last.id.index:  # The snapshot includes it.
+                continue
+            last.advance(entry)
+            if entry.index == header.hard_state.bootstrapped:  # No cluster exists before it.
+                first = last.moment
+            if not last.moment.is_after(until):
+                kept.advance(entry)
+            elif entry.kind is EntryKind.COMMAND:
+                left_out.add(entry)
+    require_retained(until, first, last.moment)
+    report = RewindReport(
+        group=header.identity.group.hex(),
+        index=kept.id.index,
+        time=kept.moment.time,
+        version=kept.metadata.machine.version,
+        last_index=last.id.index,
+        last_time=last.moment.time,
+        last_version=last.metadata.machine.version,
+        commands_left_out=left_out.commands,
+        revoked=tuple(sorted(left_out.revoked)),
+        is_committed=hot,
+    )
+    return _continue_from(kept, header, left_out.payloads, last.moment.time_ms, report)
+
+
+def _continue_from(
+    end: _Position, header: LogHeader, payloads: list[bytes], time_ms: int, report: RewindReport
+) -> Rewind:
+    header = truncate_header(header, end.id)
+    revocations: list[Entry[Any]] = []
+    for payload in payloads:
+        term, index, checksum = end.id
+        revocations.append(seal(EntryKind.COMMAND, index + 1, term, time_ms, payload, checksum))
+        end.advance(revocations[-1])
+    # The backup's hard state has only the two newest configurations, and both may be left out.
+    hard_state = replace(
+        header.hard_state,
+        configs=tuple(index for index, _ in end.metadata.configs),
+        first_command=end.metadata.first_command,
+    )
+    header = replace(header, hard_state=hard_state, last_id=end.id)
+    return Rewind(header, revocations, time_ms, report)

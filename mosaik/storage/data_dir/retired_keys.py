@@ -1,0 +1,41 @@
+"""The data directory's record of a group's *floor*: the first generation of its key that is still valid.
+
+The record is an empty directory with the floor as its name. The highest one counts, so it never decreases.
+"""
+
+import os
+from pathlib import Path
+from typing import Final
+
+from mosaik._util.fs import make_directory
+from mosaik.errors import StorageUnavailable
+from mosaik.primitives.ids import FAMILY_SIZE
+
+
+class KeyFloor:
+    """The record of one group. Its methods block, and raise `StorageUnavailable`."""
+
+    def __init__(self, data_dir: Path, group: bytes) -> None:
+        # The family outlasts a change of the group's parameters.
+        self.path: Final = data_dir / "retired-keys" / group[-FAMILY_SIZE:].hex()
+
+    def read(self) -> int:
+        try:
+            names = os.listdir(self.path)
+        except FileNotFoundError:
+            return 0
+        except OSError as error:
+            raise self._failure(error) from error
+        return max((int(name) for name in names if name.isdecimal()), default=0)
+
+    def raise_to(self, floor: int) -> None:
+        try:
+            make_directory(self.path / str(floor))
+        except OSError as error:
+            raise self._failure(error) from error
+
+    def _failure(self, error: OSError) -> StorageUnavailable:
+        return StorageUnavailable(
+            f"the record of retired group keys, {self.path}, is inaccessible: {error.strerror}; the "
+            "node needs a writable data directory with free space"
+        )
