@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from mosaik.groups.runtime.timers import TimerReport
     from mosaik.groups.status import (
         ActivityReport,
+        AttributeSize,
         Counters,
         EventReport,
         GroupReport,
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ActivityReport",
+    "AttributeSize",
     "Counters",
     "EventReport",
     "Histogram",
@@ -96,6 +98,7 @@ __all__ = [
 #: The names are imported on first use, so that a client does not load consensus and storage.
 _HOMES = {
     "ActivityReport": "mosaik.groups.status",
+    "AttributeSize": "mosaik.groups.status",
     "AppliedRange": "mosaik.groups.results",
     "Bond": "mosaik.groups.bonds.interface",
     "BondTermination": "mosaik.groups.bonds.interface",

@@ -9,12 +9,24 @@ from typing import Any
 
 import httpx
 
-from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Group, GroupKey, Machine, Network, command
 from mosaik.machines import StateMachine, string_map
 
 ALONE = ConsensusConfig(bootstrap_delay=0.01, election_timeout=0.4, heartbeat_interval=0.1)
 #: A group that waits for two more nodes, and so never has a leader.
 WAITING = ConsensusConfig(bootstrap_expect=3)
+
+
+class Vault(Machine, name="vault"):
+    items: dict[str, str] = {}
+    newest: str = ""
+
+    @command
+    def store(self, key: str, length: int) -> None:
+        self.newest = key
+        self.items[key] = "secret".ljust(length)
+        if not length:
+            del self.items[key]
 
 
 def join(

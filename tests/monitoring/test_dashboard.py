@@ -22,7 +22,8 @@ from mosaik.machines import Map
 from mosaik.monitoring.server import MonitoringServer
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
-from tests.monitoring.endpoint import WAITING, join
+from tests.groups.runtime.snapshots import harness
+from tests.monitoring.endpoint import WAITING, Vault, join
 
 pytestmark = [
     pytest.mark.slow,
@@ -93,6 +94,19 @@ async def test_page_shows_a_killed_leader_a_lost_quorum_and_its_own_node_stoppin
         await expect(health).to_contain_text(f"This node ({shown.peer.short}) stopped answering")
         await shown.start()
         await expect(health).to_contain_text("The group has no quorum")
+
+
+async def test_page_shows_the_sizes_of_attributes_and_no_values(page: Page) -> None:
+    async with (
+        Network("test", monitoring="127.0.0.1:0") as network,
+        harness.join(network, Vault(), "memory") as group,
+    ):
+        await group.execute_many([Vault.store(f"secret{n}", 1000) for n in range(30)])
+        await page.goto(f"http://{network.monitoring_address}/")
+        await expect(page.get_by_role("region", name="State")).to_contain_text(
+            "items30 rows, about"
+        )
+        assert "secret" not in await page.content()
 
 
 async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:

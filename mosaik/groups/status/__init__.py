@@ -15,6 +15,7 @@ from mosaik.groups.runtime.activity import Histogram as Histogram
 from mosaik.groups.status.build import build_report as build_report
 from mosaik.groups.status.build import inspect_group as inspect_group
 from mosaik.groups.status.build import snapshot_report as snapshot_report
+from mosaik.groups.status.reports import AttributeSize as AttributeSize
 from mosaik.groups.status.reports import GroupReport as GroupReport
 from mosaik.groups.status.reports import LogReport as LogReport
 from mosaik.groups.status.reports import MemberReport as MemberReport

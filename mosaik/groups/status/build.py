@@ -17,6 +17,7 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
 from mosaik.groups.status.reports import (
+    AttributeSize,
     GroupReport,
     LogReport,
     MemberReport,
@@ -24,6 +25,7 @@ from mosaik.groups.status.reports import (
     TransferReport,
 )
 from mosaik.machines.key_value import KeyValue
+from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration
@@ -102,6 +104,7 @@ def build_report(running: RunningGroup) -> GroupReport:
         leases=machine.lease_count if isinstance(machine, KeyValue) else None,
         state_bytes=usage.size if usage else None,
         quota_bytes=usage.quota if usage else None,
+        attributes=_attribute_sizes(running),
         idempotency_keys=running.host.count_keys(),
         events=tuple(running.activity.events),
         activity=running.activity.report(),
@@ -228,6 +231,14 @@ def _entry(running: RunningGroup, peer: bytes) -> PeerEntry | None:
         return node.entry().entry
     known = node.entry_of(PeerId.from_bytes(peer))
     return running.mesh.statuses.entry(peer) or (known.entry if known is not None else None)
+
+
+def _attribute_sizes(running: RunningGroup) -> tuple[AttributeSize, ...]:
+    runner = internals_of(running.machine).runner
+    if runner is None or running.host.applier.is_suspended:
+        return ()
+    names = sorted(name for name in runner.rows.heads if not name.startswith("@"))
+    return tuple(AttributeSize(name, *runner.rows.size_of(name)) for name in names)
 
 
 def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:

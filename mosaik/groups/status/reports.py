@@ -128,6 +128,20 @@ class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
     transferred: int
 
 
+class AttributeSize(msgspec.Struct, frozen=True):
+    """How much one attribute of a `Machine` holds.
+
+    Attributes:
+        name: The attribute's name.
+        rows: The number of its rows.
+        size: The approximate bytes of its encoded keys and values. They take more in memory.
+    """
+
+    name: str
+    rows: int
+    size: int
+
+
 class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     """This node's view of a group at one moment.
 
@@ -179,6 +193,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         leases: The number of leases, or None unless the machine is a `KeyValue`.
         state_bytes: The size of a `KeyValue` store, or None for another machine.
         quota_bytes: The size from which that store refuses to grow, or 0 if there is no limit.
+        attributes: The attributes that a `Machine` has stored, by name. Empty for another machine, and
+            while a snapshot is restored.
         idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
         events: The newest events, oldest first.
         activity: Cumulative counters and latencies.
@@ -224,6 +240,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     leases: int | None = None
     state_bytes: int | None = None
     quota_bytes: int | None = None
+    attributes: tuple[AttributeSize, ...] = ()
     idempotency_keys: int = 0
     events: tuple[EventReport, ...] = ()
     activity: ActivityReport = ActivityReport()

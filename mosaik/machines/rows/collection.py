@@ -14,6 +14,7 @@ index is derived from the rows, and is shared in the same way, in shards.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from operator import length_hint
 from typing import Any, Final
 
 import msgspec
@@ -49,12 +50,14 @@ class _Leaf(msgspec.Struct, gc=False):
 class Collection:
     """Rows in the order of their places.
 
-    While `has_encoded_keys` or `has_encoded_values` is False, that column needs no decoding.
+    While `has_encoded_keys` or `has_encoded_values` is False, that column needs no decoding. `length` is the
+    total length of the keys and values that are bytes or strings.
     """
 
     def __init__(self, *, is_indexed: bool) -> None:
         self.is_indexed: Final = is_indexed
         self.count = 0
+        self.length = 0
         self.has_encoded_keys = self.has_encoded_values = False
         #: Marks the leaves that no fork shares.
         self._owner = object()
@@ -68,6 +71,7 @@ class Collection:
     def fork(self) -> "Collection":
         fork = Collection(is_indexed=self.is_indexed)
         fork.count = self.count
+        fork.length = self.length
         fork.has_encoded_keys = self.has_encoded_keys
         fork.has_encoded_values = self.has_encoded_values
         fork._leaves = self._leaves.copy()
@@ -125,6 +129,9 @@ class Collection:
             self._insert(number, at + 1, place, key, value)
             return None
         old = leaf.keys[at], leaf.values[at]
+        self.length += length_hint(value) - length_hint(old[1])
+        if old[0] != key:
+            self.length += length_hint(key) - length_hint(old[0])
         leaf.values[at] = value
         if not self.is_indexed:
             leaf.keys[at] = key
@@ -140,6 +147,7 @@ class Collection:
         leaf.keys.insert(at, key)
         leaf.values.insert(at, value)
         self.count += 1
+        self.length += length_hint(key) + length_hint(value)
         if self.is_indexed:
             self._index(key, place)
         if len(leaf.places) > _LEAF_ROWS:
@@ -162,6 +170,7 @@ class Collection:
         del leaf.places[at]
         old = leaf.keys.pop(at), leaf.values.pop(at)
         self.count -= 1
+        self.length -= length_hint(old[0]) + length_hint(old[1])
         if self.is_indexed:
             self._unindex(old[0], place)
         if self._bounds and not leaf.places:
@@ -172,6 +181,7 @@ class Collection:
         """Append sorted rows that follow all others."""
         self.has_encoded_keys = self.has_encoded_keys or bytes in map(type, keys)
         self.has_encoded_values = self.has_encoded_values or bytes in map(type, values)
+        self.length += sum(map(length_hint, keys)) + sum(map(length_hint, values))
         for start in range(0, len(places), _LEAF_ROWS):
             part = slice(start, start + _LEAF_ROWS)
             if self.count:

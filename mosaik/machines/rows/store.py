@@ -33,6 +33,8 @@ MOVE: Final = 4
 
 Change = Sequence[Any]
 
+#: What `Rows.size_of` counts for a number, and for the framing of any other cell.
+_CELL_BYTES: Final = 2
 _CHUNK_ROWS: Final = 1024
 _CHUNK_BYTES: Final = 256 << 10
 
@@ -59,6 +61,12 @@ class Rows:
         """Return the cell of a head."""
         head = self.heads.get(name)
         return default if head is None else head[1]
+
+    def size_of(self, name: str) -> tuple[int, int]:
+        """Return the number of a head's rows and their approximate bytes, without reading them."""
+        if (collection := self.collections.get(name)) is None:
+            return 1, length_hint(self.value(name)) + _CELL_BYTES
+        return collection.count, collection.length + 2 * _CELL_BYTES * collection.count
 
     def apply(self, changes: Iterable[Change]) -> None:
         for change in changes:

@@ -152,6 +152,12 @@ export function commandsView(group, point) {
   );
 }
 
+export function attributesView(group) {
+  return group.attributes
+    .toSorted((one, other) => other.size - one.size)
+    .map(({ name, rows, size }) => fact(name, `${counted(rows, "row")}, about ${bytes(size)}`));
+}
+
 export function streamView({ name, role, items, missed, channels }) {
   const [peers, verb] = role === "producer" ? ["consumer", "sent"] : ["producer", "taken"];
   const connected = counted(channels.filter((each) => each.is_connected).length, peers);
