@@ -107,6 +107,7 @@ class SnapshotsSection(_Overrides, frozen=True, kw_only=True):
     enabled: bool | None = None
     entries: _Positive | None = None
     size: _Positive | None = None
+    log_ratio: Annotated[float, msgspec.Meta(ge=1)] | None = None
     keep: Annotated[int, msgspec.Meta(ge=1, le=100)] | None = None
     history: Annotated[float, msgspec.Meta(ge=0)] | None = None
     history_size: _Positive | None = None

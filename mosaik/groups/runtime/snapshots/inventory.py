@@ -223,7 +223,8 @@ class Inventory:
         held = min([retain_index - 1 if retain_index else target, *map(index_of, self._pinned)])
         if held >= target:
             return target
-        limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * max(self._policy.size, state_size))
+        interval = max(self._policy.size, self._policy.log_ratio * state_size)
+        limit = max(MIN_HELD_BYTES, _HELD_INTERVALS * interval)
         if self._policy.history:  # A backup with history starts that much further back.
             limit += self._policy.history_size
         expired = [index for index, at in self._marks if applied_bytes - at > limit]

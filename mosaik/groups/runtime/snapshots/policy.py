@@ -18,13 +18,16 @@ class SnapshotPolicy:
     The policy is local. It is not part of the group id, so members may differ.
 
     A snapshot is due when the entries applied since the last one reach `entries` or `size`, and
-    take at least as many bytes as that snapshot before compression. A large state is therefore
+    take `log_ratio` times the bytes of that snapshot before compression. A large state is therefore
     rewritten less often than a small one. A member also takes a snapshot whenever the leader does,
     so that their states can be compared, unless its `entries` or `size` is larger than the leader's.
 
     Attributes:
         entries: The number of applied entries after which a snapshot is due.
         size: The bytes of applied entries after which a snapshot is due.
+        log_ratio: How many times the last snapshot's size the entries since must reach, at least 1. A
+            higher one rewrites a large state less often, for a longer log and slower restarts. Set it on
+            every member, because they follow the leader's snapshots.
         keep: The number of snapshots to keep. Once there are that many, the log is pruned up to the
             oldest. The rest of the log serves slow followers, and lets the node start from an older
             snapshot if the newest is corrupt.
@@ -45,6 +48,7 @@ class SnapshotPolicy:
 
     entries: int = 50_000
     size: int = 16 * 1024 * 1024
+    log_ratio: float = 1
     keep: int = 2
     history: float = 0
     history_size: int = 1024 * 1024 * 1024
@@ -56,6 +60,7 @@ class SnapshotPolicy:
     def __post_init__(self) -> None:
         for name in ("entries", "size", "keep", "history_size", "rate"):
             _require_count(name, getattr(self, name), _MAX_KEEP if name == "keep" else _MAX_INT)
+        _require_number("log_ratio", self.log_ratio, "a number", 1)
         _require_number("history", self.history, "a number of seconds", 0)
         _require_type("enabled", self.enabled, bool, "True or False")
         if self.url is not None:
@@ -78,8 +83,8 @@ class SnapshotPolicy:
     def __repr__(self) -> str:
         url = self.store.url if self.store is not None else self.url
         return (
-            f"SnapshotPolicy(entries={self.entries}, size={self.size}, keep={self.keep}, "
-            f"history={self.history}, history_size={self.history_size}, "
+            f"SnapshotPolicy(entries={self.entries}, size={self.size}, log_ratio={self.log_ratio}, "
+            f"keep={self.keep}, history={self.history}, history_size={self.history_size}, "
             f"url={url and StorageURL.redact(url)!r}, rate={self.rate}, enabled={self.enabled})"
         )
 

@@ -311,3 +311,17 @@ async def test_node_that_cannot_take_snapshots_warns_once(
 def test_policy_refuses_invalid_setting(settings: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=next(iter(settings))):
         SnapshotPolicy(**settings)
+
+
+@pytest.mark.parametrize("ratio", [1, 3])
+async def test_snapshot_is_due_when_log_reaches_ratio_times_the_last_one(
+    tmp_path: Path, ratio: int
+) -> None:
+    async with running(tmp_path, Probe(padding=1), entries=10, log_ratio=ratio) as group:
+        await group.snapshot()
+        manager, sizes = group._running.snapshots, [0]
+        while manager.bytes_since_snapshot >= sizes[-1] and len(sizes) < 100:
+            sizes.append(manager.bytes_since_snapshot)
+            await group.execute_many([ONE] * 100)
+            await manager.wait_idle()
+        assert abs(sizes[-1] - ratio * 100_000) < 20_000
