@@ -1,5 +1,6 @@
 """The log's record of the state machine version in force, and of that version's command schema."""
 
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, Final
 
@@ -12,7 +13,12 @@ from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 MAX_MACHINE_VERSION: Final = 1000
 #: Starts those paths of `MachineRecord.types` that describe the rows of a `Machine`.
 ROW_SCHEMA: Final = "#"
+#: Starts those names of `MachineRecord.defaults` that hold a default itself. No member compares them.
+_DEFAULT_ROWS: Final = "="
 _MAX_RECORD_BYTES: Final = 256 * 1024
+_MAX_DEFAULTS_BYTES: Final = 16 * 1024
+#: The most bytes that MessagePack adds for one more item of a `Schema`.
+_ITEM_BYTES: Final = 10
 _MAX_LISTED: Final = 5
 
 MachineVersion = Annotated[int, Meta(ge=1, le=MAX_MACHINE_VERSION)]
@@ -25,7 +31,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
 
     `version`, with its command `schema`, is in force from this entry on. `signature` is that of the machine
     that wrote the record: after a rebind to another machine, the schema no longer applies. `defaults` are the
-    items of `Internals.state_defaults`, and `types` those of `Internals.state_types`.
+    items of `Internals.state_defaults` and `with_default_rows`, and `types` those of `Internals.state_types`.
     """
 
     version: MachineVersion = 1
@@ -48,6 +54,28 @@ def machine_record_of(entry: Entry[Any]) -> MachineRecord | None:
     ):
         return machine_record_codec.decode(entry.payload)
     return None
+
+
+def with_default_rows(record: MachineRecord, rows: Mapping[str, bytes]) -> MachineRecord:
+    """Add the smallest of `Runner.default_rows`, as many as fit, for readers that lack the code."""
+    room = min(_MAX_DEFAULTS_BYTES, _MAX_RECORD_BYTES - len(machine_record_codec.encode(record)))
+    items = dict(record.defaults)
+    for name in sorted(rows, key=lambda name: len(rows[name])):
+        path, text = _DEFAULT_ROWS + name, b64encode(rows[name]).decode()
+        room -= len(path.encode()) + len(text) + _ITEM_BYTES
+        if room < 0:
+            break
+        items[path] = text
+    return msgspec.structs.replace(record, defaults=tuple(sorted(items.items())))
+
+
+def default_rows_of(record: MachineRecord) -> dict[str, bytes]:
+    """Return what `with_default_rows` has added."""
+    return {
+        path.removeprefix(_DEFAULT_ROWS): b64decode(text)
+        for path, text in record.defaults
+        if path.startswith(_DEFAULT_ROWS)
+    }
 
 
 def describe_difference(

@@ -1,32 +1,21 @@
 """`Attributes`: rows as the application's attributes, as far as the log describes those.
 
-An attribute that has its default has no rows, and the log records only a fingerprint of that default. So
-the usual defaults are recognized by their fingerprints, and any other is `NoValue.DEFAULT`.
+An attribute that has its default has no rows. The version's record holds those that it would have. A default
+that the record lacks is `NoValue.DEFAULT`.
 """
 
 import json
-from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.declarations.state import fingerprint_of
+from mosaik.machines.evaluation.effects import decode_effects
 from mosaik.machines.rows.collection import Cell, split_key
 from mosaik.machines.rows.store import Rows
 from mosaik.machines.values.cells import CellCodec, find_header
-from mosaik.machines.values.classes import Classes
-from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
+from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, default_rows_of
 from mosaik.state.values import NoValue, StandIns
-
-_fingerprint: Final = partial(fingerprint_of, where="", classes=Classes(()))
-_ATOMS: Final = {_fingerprint(each): each for each in (None, False, True, 0, 1, -1, 0.0, "", b"")}
-#: A fingerprint names no class, so the recorded type must tell which container is empty.
-_EMPTY: Final = {
-    *map(_fingerprint, ((), deque[Any](), defaultdict[Any, Any](), defaultdict[Any, int](int)))
-}
-_IN_ONE_ROW: Final[dict[str, Any]] = {"list": list, "tuple": tuple, "frozenset": frozenset}
-_IN_ROWS: Final = {"dict", "OrderedDict", "defaultdict", "Counter", "Table", "set", "deque"}
 
 
 def unknown_attribute(name: object, known: Iterable[str]) -> ConfigError:
@@ -41,29 +30,29 @@ class Attributes:
     def __init__(self, rows: Rows, record: MachineRecord) -> None:
         self.rows: Final = rows
         self.types: Final = dict(record.types)
-        self._defaults = dict(record.defaults)
+        recorded = self.types.get(ROW_SCHEMA)
+        self._declared = json.loads(recorded) if recorded else dict(record.defaults)
         self._codec = CellCodec(StandIns(record))
-        self._header = partial(find_header, rows)
+        self._defaults: dict[str, Rows] = {}
+        for name, encoded in default_rows_of(record).items():
+            self._defaults[name] = Rows()
+            self._defaults[name].apply(decode_effects(encoded).changes)
 
     def names(self) -> list[str]:
-        recorded = self.types.get(ROW_SCHEMA)
-        declared = json.loads(recorded) if recorded else self._defaults
-        return sorted(filter(str.isidentifier, {*declared, *self.rows.heads}))
+        return sorted(filter(str.isidentifier, {*self._declared, *self.rows.heads}))
+
+    def rows_of(self, name: str) -> Rows:
+        """Return the rows that hold an attribute now: the state's, or those of its default."""
+        return self.rows if name in self.rows.heads else self._defaults.get(name, self.rows)
 
     def whole(self, name: str) -> Any:
         """Return the value of an attribute that is one row, and `NoValue.ABSENT` for any other."""
-        if name in self.rows.collections:
+        rows = self.rows_of(name)
+        if name in rows.collections:
             return NoValue.ABSENT
-        if name in self.rows.heads:
-            return self.decode(self.rows.value(name))
-        if name not in self.names():
-            return NoValue.ABSENT
-        default, kind = self._defaults.get(name, ""), self.types.get(name, "")
-        if default in _EMPTY and kind in _IN_ROWS:
-            return NoValue.ABSENT
-        if default in _EMPTY and kind in _IN_ONE_ROW:
-            return _IN_ONE_ROW[kind]()
-        return _ATOMS.get(default, NoValue.DEFAULT)
+        if name in rows.heads:
+            return self.decoder(name)(rows.value(name))
+        return NoValue.DEFAULT if name in self._declared else NoValue.ABSENT
 
     def elements(
         self, name: str, places: Iterable[Any] | None = None
@@ -72,7 +61,7 @@ class Attributes:
 
         The id of an element stays the same when other elements change. A deque's keys are positions.
         """
-        collection = self.rows.collections.get(name)
+        collection = self.rows_of(name).collections.get(name)
         if collection is None or not collection.count:
             return
         if places is None:
@@ -87,11 +76,15 @@ class Attributes:
             else:
                 yield place, place - first if type(place) is int else key, value
 
-    def decode(self, cell: Cell) -> Any:
+    def decoder(self, name: str) -> Callable[[Cell], Any]:
+        """Return the decoder of the cells that an attribute has now."""
+        return partial(self._decode, partial(find_header, self.rows_of(name)))
+
+    def _decode(self, header_of: Callable[[bytes], bytes], cell: Cell) -> Any:
         if type(cell) is not bytes:
             return cell
         try:
-            return self._codec.decode(cell, self._header)
+            return self._codec.decode(cell, header_of)
         except (LookupError, TypeError, ValueError) as error:
             raise CodecError(
                 f"a row cannot be read: {error}; use the members' version of mosaik"

@@ -64,9 +64,9 @@ class _Side:
     """A copy of some rows of one attribute, before or after an entry."""
 
     def __init__(self, attributes: Attributes, name: str, places: Iterable[Any] | None) -> None:
-        self.decode = attributes.decode
+        self.decode = attributes.decoder(name)
         self.whole = attributes.whole(name)
-        self.head = attributes.rows.heads.get(name)
+        self.head = attributes.rows_of(name).heads.get(name)
         elements = attributes.elements(name, places)
         self.rows: dict[Any, Row] = {id: (key, value) for id, key, value in elements}
 
@@ -97,7 +97,8 @@ def apply_and_compare(
     touched = touched_by(effects) if effects else {}
     if entry.kind is EntryKind.VERSION:
         replay.apply(entry, None)  # A migration is staged on a fork, so `old` stays as it is.
-        touched = dict.fromkeys([*old.names(), *replay.attributes.names()])
+        heads = {*old.rows.heads, *replay.attributes.rows.heads}
+        touched = dict.fromkeys(sorted(filter(str.isidentifier, heads)))
     names = [name for name in touched if attribute in (None, name)]
     before = [_Side(old, name, touched[name]) for name in names]
     cause = _Cause(None, "@migration", {"version": replay.version}, None)
@@ -134,7 +135,7 @@ def _differ_as_a_whole(old: _Side, new: _Side) -> bool:
         return old.head[0] != new.head[0] or not is_same_cell(old.head[1], new.head[1])
     if old.rows or new.rows:  # Each of those rows shows a default as its other value.
         return NoValue.DEFAULT not in (old.whole, new.whole)
-    return bool(old.head or new.head)
+    return True
 
 
 def _cause_of(entry: Entry[Any], rows: Rows) -> _Cause:

@@ -56,7 +56,9 @@ class State:
 
     def count(self, attribute: str) -> int:
         """Return the number of an attribute's rows. It raises as `rows` does."""
-        if (collection := self._attributes.rows.collections.get(attribute)) is not None:
+        if (
+            collection := self._attributes.rows_of(attribute).collections.get(attribute)
+        ) is not None:
             return collection.count
         return len([*self.rows(attribute)])
 
@@ -85,13 +87,11 @@ class State:
         return iter([(None, value)])
 
     def _elements(self, attribute: str, wanted: Any) -> Iterator[tuple[Any, Any]]:
-        decode, matches = self._attributes.decode, key_matcher(wanted)
+        decode, matches = self._attributes.decoder(attribute), key_matcher(wanted)
         for _, cell, value in self._attributes.elements(attribute):
             if matches(key := decode(cell)):
                 yield key, decode(value)
 
     def _size(self, name: str) -> int:
-        rows, encode = self._attributes.rows, msgspec.msgpack.encode
-        if name in rows.collections:
-            return sum(len(encode(columns[1:])) for columns in rows.collections[name].scan())
-        return len(encode(rows.value(name))) if name in rows.heads else 0
+        rows = self._attributes.rows
+        return rows.size_of(name)[1] if name in rows.heads else 0

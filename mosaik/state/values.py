@@ -52,7 +52,7 @@ class NoValue(Enum):
 
     Attributes:
         ABSENT: The row does not exist.
-        DEFAULT: The attribute has its declared default, which only the application's code holds.
+        DEFAULT: The attribute has its declared default, and the log lacks that value.
     """
 
     ABSENT = "absent"

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from mosaik.state import StateReader
 from tests.groups.runtime.snapshots.harness import running
 from tests.monitoring.endpoint import Vault
 
@@ -12,9 +13,12 @@ async def test_sizes_follow_writes_and_are_the_same_after_a_restore(tmp_path: Pa
             await group.execute(Vault.store(f"secret{number}", length))
         await group.snapshot()
         report = await group.inspect()
+        await group.backup(tmp_path / "backup")
     items, newest = report.attributes
     assert (items.name, items.rows, newest.name, newest.rows) == ("items", 2, "newest", 1)
     assert 1000 < items.size < 1050
+    shown = StateReader(tmp_path / "backup").state().attributes()
+    assert [each.size for each in shown] == [items.size, newest.size]
     assert "secret" not in repr(report)
     async with running(tmp_path, Vault()) as group:
         assert (await group.inspect()).attributes == report.attributes

@@ -109,7 +109,7 @@ async def test_state_shows_everyday_values_and_finds_keys_by_value_or_text() -> 
     assert [to_json(value) for _, value in state.rows("values")] == [shown for _, shown in SAMPLES]
     for key, text in KEYS:
         assert [value for it in (key, text) for _, value in state.rows("keyed", it)] == [text, text]
-    assert [*state.rows("stock")] == [(None, NoValue.DEFAULT)]
+    assert [*state.rows("stock")] == [("hay", 5)]
     with pytest.raises(ConfigError, match="leave out the key"):
         state.rows("visits", 1)
     with pytest.raises(ConfigError, match="it has keyed, queue, stock, values, visits"):
@@ -137,7 +137,7 @@ async def test_history_names_callers_and_timers_and_leaves_no_file(
         ]
         assert (await operator.state(changes[1].time)).count("queue") == 2
         stock = [(it.before, it.after) async for it in operator.state_history("stock", "hay")]
-        assert stock == [(NoValue.DEFAULT, 4), (4, 3)]
+        assert stock == [(5, 4), (4, 3)]
         with pytest.raises(ConfigError, match="it has keyed"):
             await anext(operator.state_history("stok"))
     assert not os.listdir(tmp_path)

@@ -41,16 +41,16 @@ class Box:
 
 class Depot(Machine, name="depot"):
     boxes: dict[int, Box] = {}
-    spare: dict[int, Box] = {}
+    spare: dict[int, Box] = {1: Box(Size.LARGE, [])}
     recent: OrderedDict[str, int] = OrderedDict()
     lists: defaultdict[tuple[int, bytes], list[int]] = defaultdict(list)
     counts: Counter[Size] = Counter()
     table: Table[tuple[str, int], float]
-    tags: set[str] = set()
+    tags: set[str] = {"1"}
     queue: deque[int] = deque()
     maybe: dict[int, int] | None = None
     notes: list[str] = []
-    total: int = 0
+    total: int = 2
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
         self.notes.append("new cluster")

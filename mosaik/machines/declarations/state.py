@@ -112,7 +112,7 @@ class DeclaredState:
         """Return a short hash of each default, without what a version has retired."""
         classes = self.classes_for(None, drops=version)
         kept = {name: it for name, it in self.attributes.items() if version < retired_of(it.of)}
-        hashes = {name: fingerprint_of(it.default, it.where, classes) for name, it in kept.items()}
+        hashes = {name: _fingerprint(it.default, it.where, classes) for name, it in kept.items()}
         for name, attribute in kept.items():
             # A hash names no class, so `Open()` and `Closed()` have the same one.
             members = [*map(class_in, union_members(bare_type(attribute.of)))]
@@ -187,11 +187,10 @@ def _field_fingerprint(classes: Classes, field: RecordField) -> str:
         default = field.fixed_default()
     except TypeError:
         return ""
-    return fingerprint_of(default, field.name, classes)
+    return _fingerprint(default, field.name, classes)
 
 
-def fingerprint_of(default: Any, where: str, classes: Classes) -> str:
-    """Return the short hash by which a version's record describes a default."""
+def _fingerprint(default: Any, where: str, classes: Classes) -> str:
     digest = hashlib.sha256()
     for tokens in Writer(classes).tokens(default, where):
         # Without the headers, which change when a class is renamed.

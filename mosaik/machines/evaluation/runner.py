@@ -19,6 +19,7 @@ calls. They are converted to rows whenever rows are needed.
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
@@ -187,6 +188,19 @@ class Runner:
         rows.apply(transaction.changes())
         transaction.close()
         return rows
+
+    def default_rows(self, version: int) -> dict[str, bytes]:
+        """Return the encoded effects that would store each small default of a version, by attribute."""
+        state = self.definition.state
+        workspace = Workspace(state, drops=version)
+        encoded: dict[str, bytes] = {}
+        for name in sorted(state.marked_schema(version, version).attributes):
+            access = Access(Rows(), workspace.codec, _no_limit, is_query=False)
+            # A default that cannot be rows fails the commands that use it, and not the group.
+            with suppress(CodecError, TypeError, ValueError):
+                if changes := Transaction(workspace, access).small_default(name):
+                    encoded[name] = encode_effects(Effects(Status.SUCCEEDED, None, changes))
+        return encoded
 
     def _visible_rows(self) -> Rows:
         return self.rows_with(self._plain) if self._plain else self.rows

@@ -272,6 +272,17 @@ class Transaction:
                 changes += self._define(name, elements_of(view))
         return changes + intern_headers(self.access.rows, self.access.headers)
 
+    def small_default(self, name: str) -> list[Change]:
+        """Return the changes that would store a default in empty rows, or none if it is large."""
+        attribute = self._workspace.attributes[name]
+        if _is_large(attribute.default):
+            return []
+        if isinstance(value := self.get(name), View):
+            changes = self._define(name, elements_of(value))
+        else:
+            changes = [(DEFINE, name, VALUE, self.access.encode(value, attribute.where))]
+        return [*changes, *intern_headers(self.access.rows, self.access.headers)]
+
     def describe_large_row(self) -> str:
         """Return a remark on the largest attribute that was read as one row, if that is large."""
         sizes = ((len(cell), name) for name, cell in self._loaded.items() if type(cell) is bytes)

@@ -24,6 +24,7 @@ from mosaik.primitives.machine_record import (
     describe_difference,
     machine_record_codec,
     machine_record_of,
+    with_default_rows,
 )
 
 
@@ -66,7 +67,8 @@ class MachineCode:
         """Return the encoded record of a version. It is empty if there is nothing to record."""
         if version == 1 and not self.schemas[0]:
             return b""
-        return machine_record_codec.encode(self.record(version))
+        rows = self._runner.default_rows(version) if self._runner else {}
+        return machine_record_codec.encode(with_default_rows(self.record(version), rows))
 
     def describes(self, record: MachineRecord) -> bool:
         """Return True if the record has a schema, and it is not that of a machine before a rebind."""

@@ -1,0 +1,81 @@
+"""An attribute at its default is shown with that value, which the version's record holds."""
+
+from collections import deque
+from dataclasses import dataclass
+from enum import Enum
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+from mosaik import Machine, command
+from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.primitives import machine_record
+from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.state import NoValue, StateReader
+from mosaik.state.text import to_json
+from tests.groups.runtime.snapshots.harness import running
+
+
+class Mode(Enum):
+    OPEN = 1
+
+
+@dataclass
+class Rules:
+    mode: Mode = Mode.OPEN
+
+
+class Shop(Machine, name="shop"):
+    limit: int = 100
+    rules: Rules = Rules()
+    stock: dict[str, int] = {"hay": 5, "oats": 2}
+    recent: deque[str] = deque(maxlen=3)
+    banner: str = "x" * 20_000
+    aliased: dict[str, list[int]] = dict.fromkeys("ab", [0])  # noqa: RUF024 - it cannot be rows
+
+    @command
+    def take(self, count: int) -> None:
+        self.limit -= count
+        self.stock["hay"] -= count
+
+
+async def backed_up(directory: Path) -> StateReader:
+    async with running(directory, Shop()) as group:
+        await group.snapshot()
+        await group.execute_many([Shop.take(1), Shop.take(-1)])
+        await group.backup(directory / "backup")
+    return StateReader(directory / "backup")
+
+
+def changes(reader: StateReader, attribute: str) -> list[tuple[Any, Any, Any]]:
+    return [(it.key, it.before, it.after) for it in reader.history(attribute)]
+
+
+async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path: Path) -> None:
+    reader = await backed_up(tmp_path)
+    state = reader.state()
+    assert {it.name: (it.rows, to_json([*state.rows(it.name)])) for it in state.attributes()} == {
+        "limit": (1, [[None, 100]]),
+        "rules": (1, [[None, {"@": "Rules", "mode": "OPEN"}]]),
+        "stock": (2, [["hay", 5], ["oats", 2]]),
+        "recent": (0, []),
+        "banner": (1, [[None, {"@": "@default"}]]),
+        "aliased": (1, [[None, {"@": "@default"}]]),
+    }
+    assert changes(reader, "limit") == [(None, 100, 99), (None, 99, 100)]
+    assert changes(reader, "stock") == [("hay", 5, 4), ("hay", 4, 5)]
+
+
+async def test_record_without_the_defaults_is_of_the_same_code(tmp_path: Path) -> None:
+    earlier = machine_record_codec.encode(MachineCode(Shop()).record(1))
+    with patch.object(MachineCode, "payload", return_value=earlier):
+        async with running(tmp_path, Shop()):
+            pass
+    assert changes(await backed_up(tmp_path), "limit")[0] == (None, NoValue.DEFAULT, 99)
+
+
+def test_defaults_never_take_a_record_over_its_limit() -> None:
+    code = MachineCode(Shop())
+    bare = len(machine_record_codec.encode(code.record(1)))
+    with patch.object(machine_record, "_MAX_RECORD_BYTES", bare + 100):
+        assert bare < len(code.payload(1)) <= bare + 100
