@@ -12,7 +12,7 @@ by mistake, or restored from a backup, while another store still needs that file
 The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
-With ``history``, `Retention` has less pruned, and every snapshot from which the log continues is kept.
+With ``history``, `Retention` has less pruned, and every snapshot within that history is kept.
 """
 
 import asyncio
@@ -51,6 +51,7 @@ class Inventory:
         recorded: The snapshot that the log durably records.
         pruned_index: The index up to which the log is durably pruned.
         pruning_to: The highest index up to which the core was asked to prune.
+        history_start: The index at which the retained history starts, even while pruning is held back.
         valid: The snapshots from which the log continues and that are not known to be corrupt,
             oldest first.
         has_garbage: True if `delete_unused` may find something to delete.
@@ -71,6 +72,7 @@ class Inventory:
         self.recorded: SnapshotRef | None = None
         self.pruned_index = 0
         self.pruning_to = 0
+        self.history_start = 0
         self.valid: list[SnapshotRef] = []
         self.has_garbage = False
         self._pending: list[SnapshotRef] = []
@@ -94,7 +96,7 @@ class Inventory:
         if recorded is None:  # The log is new or was erased.
             self.valid = []
             self._marks.clear()
-            self.pruning_to = 0
+            self.pruning_to = self.history_start = 0
         elif recorded != self.recorded:
             self._add_valid(recorded)
             self._clusters.add(recorded.metadata.cluster_id)
@@ -246,7 +248,7 @@ class Inventory:
             self.valid = [
                 each
                 for each in self.valid
-                if self._policy.history
+                if (self._policy.history and index_of(each) >= self.history_start)
                 or each in newest
                 or each in self._pinned
                 or index_of(each) + 1 == retain_index

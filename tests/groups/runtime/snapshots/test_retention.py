@@ -54,6 +54,14 @@ async def test_history_stays_within_its_size_before_and_after_a_restart(
     assert caplog.text.count("would exceed [snapshots] history_size") == 2
 
 
+async def test_snapshots_beyond_the_size_are_deleted_while_pruning_is_held(tmp_path: Path) -> None:
+    async with running(tmp_path, keep=1, history=3600, history_size=22_000) as group:
+        with group._running.snapshots.require_inventory().pin_oldest(group.applied):
+            for _ in range(8):
+                await add_interval(group)
+            assert (await pruned_index(group), len(files(tmp_path))) == (0, 3)
+
+
 async def test_full_snapshot_store_drops_the_history(tmp_path: Path) -> None:
     store = FlakyStore(tmp_path / "snapshots")
     async with running(tmp_path, history=3600, store=store) as group:
