@@ -32,7 +32,8 @@ class Attributes:
         self.types: Final = dict(record.types)
         recorded = self.types.get(ROW_SCHEMA)
         self._declared = json.loads(recorded) if recorded else dict(record.defaults)
-        self._codec = CellCodec(StandIns(record))
+        self.classes: Final = StandIns(record)
+        self._codec = CellCodec(self.classes)
         self._defaults: dict[str, Rows] = {}
         for name, encoded in default_rows_of(record).items():
             self._defaults[name] = Rows()

@@ -5,6 +5,7 @@ import json
 import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from enum import Enum
 from pathlib import Path
 
 import pytest
@@ -100,3 +101,27 @@ async def test_dump_of_a_pruned_store_shows_rows_or_without_its_snapshot_attribu
     assert entry["changes"] == [{"attribute": "sold", "key": "A1", "before": json.loads(ANN)}]
     shutil.rmtree("node/snapshots")
     assert (await run(dump)).count("changes sold") == 2
+
+
+class Light(Enum):
+    OFF = 0
+    ON = 1
+
+
+class Lamp(Machine, name="lamp"):
+    light: Light = Light.OFF
+
+    @command
+    def switch(self) -> Light:
+        self.light = Light.ON
+        return self.light
+
+
+@pytest.mark.real_time
+async def test_dump_shows_an_enum_in_a_result_as_it_does_in_a_row(run: Run, tmp_path: Path) -> None:
+    async with running(tmp_path / "node", Lamp()) as group:
+        await group.execute(Lamp.switch())
+        await group.backup("backup")
+    assert '-> "ON"\n' in await run("log dump backup")
+    last = json.loads((await run("log dump backup --json")).splitlines()[-1])
+    assert last["outcome"]["result"] == '"ON"'

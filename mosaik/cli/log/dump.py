@@ -14,7 +14,7 @@ import msgspec
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.verify import PrunedRange
-from mosaik.cli.log.dumped import ChangedRows, Item, open_logs
+from mosaik.cli.log.dumped import UNRECORDED, ChangedRows, Item, open_logs
 from mosaik.cli.options import (
     data_dir_option,
     encryption_option,
@@ -31,7 +31,7 @@ from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.stream import Reader, unpack
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
-from mosaik.primitives.machine_record import MachineRecord, machine_record_of
+from mosaik.primitives.machine_record import machine_record_of
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
 from mosaik.state.changes import RowChange, touched_by
@@ -43,7 +43,6 @@ _PAYLOAD_CHARS: Final = 200
 _MAX_ROWS: Final = 20
 _ROW_BREAK: Final = "\n" + " " * 10
 _results: Final = ResultCodec([])
-_stand_ins: Final = StandIns(MachineRecord())
 
 
 @click.command()
@@ -87,13 +86,13 @@ def dump(
                     intact = False
                 changes = rows.of(item) if isinstance(item, Entry) else None
                 if as_json:
-                    fields = {"group": group_id.hex(), **entry_fields(item)}
+                    fields = {"group": group_id.hex(), **entry_fields(item, rows.classes)}
                     if changes is not None:
                         fields["changes"] = [*map(change_fields, changes)]
                     line = json.dumps(fields)
                 else:
                     line = _ROW_BREAK.join(
-                        [prefix + format_entry(item), *_format_rows(item, changes)]
+                        [prefix + format_entry(item, rows.classes), *_format_rows(item, changes)]
                     )
                 # Not click.echo: its flush after every line would take a third of the run time.
                 sys.stdout.write(f"{line}\n")
@@ -110,11 +109,11 @@ def _format_rows(item: Item, changes: list[RowChange] | None) -> Iterator[str]:
             yield f"... ({len(changes):,} rows)"
     elif isinstance(item, Entry) and item.kind is EntryKind.COMMAND:
         with suppress(ValueError):
-            if names := _outcome(item.payload).get("attributes"):
+            if names := _outcome(item.payload, UNRECORDED).get("attributes"):
                 yield f"changes {', '.join(names)}"
 
 
-def entry_fields(item: Item) -> dict[str, Any]:
+def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
     """Return the JSON fields of an entry, or of a range of corrupt or pruned entries."""
     if isinstance(item, PrunedRange):
         return {"index": item.first, "last": item.last, "pruned": True, "snapshot": item.snapshot}
@@ -140,14 +139,14 @@ def entry_fields(item: Item) -> dict[str, Any]:
                 "key": header.key.hex(),
                 "change": header.change.hex(),
             }
-        if outcome := _outcome(item.payload):
+        if outcome := _outcome(item.payload, classes):
             fields["outcome"] = outcome
         return {**fields, "payload": decode_payload(item.payload)}
     except ValueError:
         return {**fields, "hex": item.payload.hex()}
 
 
-def format_entry(item: Item) -> str:
+def format_entry(item: Item, classes: StandIns) -> str:
     """Format an entry, or a range of unreadable ones, on one line."""
     if isinstance(item, PrunedRange):
         return printable(str(item))
@@ -158,11 +157,11 @@ def format_entry(item: Item) -> str:
         timestamp = f"{time[:-3]}Z"
     except (OverflowError, ValueError, OSError):
         timestamp = f"{item.time_ms} ms"
-    kind, payload = item.kind.name.lower(), format_payload(item, _PAYLOAD_CHARS)
+    kind, payload = item.kind.name.lower(), format_payload(item, _PAYLOAD_CHARS, classes)
     return f"{item.index:>8}  term {item.term:<4} {timestamp}  {kind:<8} {payload}".rstrip()
 
 
-def format_payload(entry: Entry[Any], limit: int) -> str:
+def format_payload(entry: Entry[Any], limit: int, classes: StandIns = UNRECORDED) -> str:
     """Format a payload on one line without control characters, shortened after ``limit`` characters."""
     payload = entry.payload
     if not payload:
@@ -175,9 +174,9 @@ def format_payload(entry: Entry[Any], limit: int) -> str:
         elif entry.kind is EntryKind.MIGRATION:
             text = f"{len(payload):,} bytes of changes"
         elif (header := entry.session) is None:
-            text = _format_command(payload)
+            text = _format_command(payload, classes)
         elif header.op is SessionOp.COMMAND:
-            text = f"{header}: {_format_command(payload)}"
+            text = f"{header}: {_format_command(payload, classes)}"
         else:
             text = str(header)
     except (ValueError, CodecError):
@@ -209,7 +208,7 @@ def decode_payload(payload: bytes) -> Any:
         raise ValueError(f"cannot convert the payload to JSON: {error}") from error
 
 
-def _outcome(payload: bytes) -> dict[str, Any]:
+def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
     """Return the JSON fields of a command's effects, or none. Raise `ValueError` if they are malformed."""
     encoded, submitted = split_effects(payload)
     if encoded is None or command_of(submitted) is None:
@@ -218,7 +217,7 @@ def _outcome(payload: bytes) -> dict[str, Any]:
         return {"status": "not_run"}
     try:
         effects = decode_effects(encoded)
-        result = _describe_result(effects)
+        result = _describe_result(effects, classes)
         attributes = [*touched_by(effects)]
     except (msgspec.MsgspecError, RecursionError, AttributeError, LookupError, TypeError) as error:
         raise ValueError(f"cannot decode the effects: {error}") from error
@@ -230,7 +229,7 @@ def _outcome(payload: bytes) -> dict[str, Any]:
     }
 
 
-def _describe_result(effects: Effects) -> str:
+def _describe_result(effects: Effects, classes: StandIns) -> str:
     encoded = effects.result
     if not isinstance(encoded, bytes):
         return repr(encoded)
@@ -239,14 +238,14 @@ def _describe_result(effects: Effects) -> str:
     result = _results.decode(encoded)
     if isinstance(result, UnavailableResult):  # It holds a class of the application.
         with suppress(ValueError, TypeError, ArithmeticError, msgspec.MsgspecError):
-            return value_text(Reader(_stand_ins).read(iter(unpack(encoded))))
+            return value_text(Reader(classes).read(iter(unpack(encoded))))
         return f"<{len(encoded):,} bytes>"
     return text_of(result) if isinstance(result, Rejected) else preview(result)
 
 
-def _format_command(payload: bytes) -> str:
+def _format_command(payload: bytes, classes: StandIns) -> str:
     text = json.dumps(decode_payload(payload), ensure_ascii=False, separators=(",", ":"))
-    if outcome := _outcome(payload):
+    if outcome := _outcome(payload, classes):
         # The status comes first, because a long line loses its end.
         text = f"{outcome['status']} {text}"
     return printable(f"{text} -> {outcome['result']}" if "result" in outcome else text)

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -17,10 +17,11 @@ from mosaik.cli.output import format_error, print_warning
 from mosaik.errors import CodecError, CorruptEntry, MosaikError
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.machine_record import ROW_SCHEMA, machine_record_of
+from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, machine_record_of
 from mosaik.primitives.session_header import split_effects
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of
+from mosaik.state.values import StandIns
 from mosaik.storage.backup.format import (
     LogHeader,
     check_backup,
@@ -33,6 +34,8 @@ from mosaik.storage.store.maintenance import inspect_log, list_groups
 from mosaik.storage.store.verify import Finding
 
 Item = Entry[Any] | Finding | PrunedRange
+#: Without a version's record, a member of an enum is read as a record with one field.
+UNRECORDED: Final = StandIns(MachineRecord())
 
 
 class DumpedLog(NamedTuple):
@@ -92,6 +95,11 @@ class ChangedRows:
         self._covered = log.base.last_included.index if log.base else 0
         self._replay: Replay | None = None
         self._has_failed = False
+
+    @property
+    def classes(self) -> StandIns:
+        """What reads the result of the last entry."""
+        return self._replay.attributes.classes if self._replay else UNRECORDED
 
     def of(self, entry: Entry[Any]) -> list[RowChange] | None:
         """Return the changes of the next entry, or None if the state before it is not at hand."""
