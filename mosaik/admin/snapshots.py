@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 from mosaik.admin.progress import warn
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
 from mosaik.primitives.encryption import Keys, keys_in_use
-from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.storage.backup.format import SNAPSHOT_ERRORS, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
@@ -146,6 +146,12 @@ class SnapshotFiles:
 
     def find_oldest(self, log: GroupLog[Any]) -> SnapshotRef | None:
         """Like `find_usable`, but return the oldest such snapshot, or None if the log is not pruned."""
+        if log.hard_state.log_format < LOG_FORMAT and log.snapshot is not None:
+            warn(
+                f"group {short(log.identity.group)}: mosaik 0.9 wrote this log, so its history starts "
+                "at its newest snapshot; this release may be unable to replay the earlier entries"
+            )
+            return self.find_usable(log)
         if not log.last_pruned.index:
             return None
         usable = (ref for ref in self.list_valid(log.identity) if _continues(log, ref))

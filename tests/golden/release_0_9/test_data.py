@@ -8,16 +8,21 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from mosaik import GroupTerminated
+from mosaik import GroupTerminated, Operator
+from mosaik.admin.backup import back_up_store
 from mosaik.coordination import watch
-from mosaik.errors import CodecError, GroupMismatch, StorageMismatch
+from mosaik.errors import CodecError, ConfigError, GroupMismatch, StorageMismatch
 from mosaik.groups.runtime import old_log
 from mosaik.machines import Counter
 from mosaik.machines.evaluation.old_snapshot import convert
 from mosaik.primitives.hard_state import WriteBatch
+from mosaik.state import StateReader
+from mosaik.storage.backup.format import check_backup
 from mosaik.storage.offline import open_offline
 from mosaik.testing import MachineHarness
+from tests.admin.test_rewind import restore
 from tests.golden import unpack
+from tests.golden.nodes import check_node
 from tests.golden.release_0_9.machines import Depot
 from tests.golden.release_0_9.record import NAMES, running
 from tests.groups.runtime.snapshots.harness import corrupt, files
@@ -106,6 +111,48 @@ async def test_new_member_with_fixed_code_does_not_apply_a_voided_command() -> N
         running("new", Counter(), network) as (_, new),
     ):
         assert [await each.query(Counter.Value()) for each in (old, new)] == [2, 2]
+
+
+async def test_point_between_a_failed_command_and_its_void_is_refused() -> None:
+    backup = back_up_store("sqlite", Path("backup"), data_dir=Path("voided")).path
+    with pytest.raises(ConfigError, match="--until 3"):
+        await restore(backup, Path("new"), 4)
+    await restore(backup, Path("new"), 3)
+    async with running("new", Counter()) as (_, group):
+        assert await group.query(Counter.Value()) == 1
+
+
+@pytest.mark.slow
+async def test_backup_of_the_old_release_is_restored_to_a_point() -> None:
+    await Operator.restore(
+        "plain.backup",
+        "sqlite",
+        data_dir="new",
+        new_cluster=True,
+        groups=[log.identity.group.hex() for log in check_backup(Path("plain.backup")).logs],
+        until="2100-01-01T00:00Z",
+    )
+    await check_node(Path("keys"), Path("new"), "plain", is_new_cluster=True)
+
+
+async def test_backup_with_history_keeps_the_snapshot_that_an_old_log_needs() -> None:
+    backup, _, (log,) = back_up_store(
+        "sqlite", Path("backup"), data_dir=Path("depot"), history=True
+    )
+    await restore(backup, Path("new"), log.last_id.index - 1)
+    async with running("new", Depot()) as (_, group):
+        assert "plum" in await group.query(Depot.describe())
+
+
+async def test_history_that_starts_at_an_old_snapshot_is_refused_with_a_remedy() -> None:
+    async with running("depot", Depot()) as (_, group):
+        await group.snapshot()
+        await group.execute(Depot.add("kiwi"))
+        await group.backup("whole", history=True)
+        await group.backup("newest")
+    with pytest.raises(GroupMismatch, match="without --history"):
+        StateReader("whole").state()
+    assert [each.key for each in StateReader("newest").history("items")] == ["kiwi"]
 
 
 async def test_log_is_searched_only_at_the_first_start() -> None:
