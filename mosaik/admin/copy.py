@@ -95,7 +95,7 @@ def require_new_target(store: Store) -> None:
         groups = ", ".join(short(identity.group) for identity in existing)
         raise StorageMismatch(
             f"the destination already has logs ({groups}), and a log is never overwritten; "
-            "use a new location, or remove that store first",
+            "use a new location, or set that store aside first",
             url=description.url,
         )
 

@@ -22,7 +22,7 @@ from mosaik.cli.options import (
     json_option,
     snapshots_option,
 )
-from mosaik.cli.output import printable
+from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.calls import preview, text_of
@@ -76,12 +76,14 @@ def dump(
     Exits with status 1 if an entry is corrupt.
     """
     intact = True
+    is_empty = True
     with open_logs(url, data_dir, snapshots) as logs:
         for group_id in select_groups([*logs], group):
             prefix = f"{short(group_id)}  " if len(logs) > 1 else ""
             log = logs[group_id]()
             rows = ChangedRows(log)
             for item in log.read(first, last):
+                is_empty = False
                 if isinstance(item, Finding):
                     intact = False
                 changes = rows.of(item) if isinstance(item, Entry) else None
@@ -97,6 +99,8 @@ def dump(
                 # Not click.echo: its flush after every line would take a third of the run time.
                 sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
+    if is_empty and (first or last):
+        print_warning("no entry is in that range; omit --from and --to to see all entries")
     if not intact:
         raise click.exceptions.Exit(1)
 
@@ -106,7 +110,7 @@ def _format_rows(item: Item, changes: list[RowChange] | None) -> Iterator[str]:
         for line in chain.from_iterable(map(format_change, changes[:_MAX_ROWS])):
             yield line if len(line) <= _PAYLOAD_CHARS else f"{line[:_PAYLOAD_CHARS]}..."
         if len(changes) > _MAX_ROWS:
-            yield f"... ({len(changes):,} rows)"
+            yield f"... ({len(changes):,} rows; --json shows all)"
     elif isinstance(item, Entry) and item.kind is EntryKind.COMMAND:
         with suppress(ValueError):
             if names := _outcome(item.payload, UNRECORDED).get("attributes"):

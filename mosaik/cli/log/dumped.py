@@ -14,7 +14,7 @@ from mosaik.admin.node_store import node_store_url
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.admin.verify import PrunedRange, dump_log
 from mosaik.cli.output import format_error, print_warning
-from mosaik.errors import CodecError, CorruptEntry, MosaikError
+from mosaik.errors import CodecError, ConfigError, CorruptEntry, MosaikError
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, machine_record_of
@@ -30,6 +30,7 @@ from mosaik.storage.backup.format import (
     read_snapshot_chunks,
 )
 from mosaik.storage.offline import open_offline
+from mosaik.storage.registry import list_backends
 from mosaik.storage.store.maintenance import inspect_log, list_groups
 from mosaik.storage.store.verify import Finding
 
@@ -55,6 +56,8 @@ def open_logs(
         logs = check_backup(path).logs
         yield {log.identity.group: partial(_in_backup, path, log) for log in logs}
         return
+    if _is_missing_file(source):
+        raise ConfigError(f"{source} does not exist; name a backup file or the URL of a store")
     with open_offline(node_store_url(source, data_dir), data_dir=data_dir) as store:
         files = SnapshotFiles(source, data_dir, snapshots, store.shared.keys)
 
@@ -65,6 +68,14 @@ def open_logs(
             return DumpedLog(partial(dump_log, store, group), base, read_base)
 
         yield {group: partial(in_store, group) for group in list_groups(store.shared)}
+
+
+def _is_missing_file(source: str) -> bool:
+    looks_like_path = ":" not in source and "?" not in source and ("." in source or "/" in source)
+    if not looks_like_path or os.path.exists(source):
+        return False
+    # The scheme of a plugin may contain a dot.
+    return all(backend.scheme != source for backend in list_backends())
 
 
 def _in_backup(path: Path, log: LogHeader) -> DumpedLog:

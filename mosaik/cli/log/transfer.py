@@ -155,7 +155,8 @@ _NEW_CLUSTER_WARNING: Final = (
 )
 _REWIND_WARNING: Final = (
     "This node will be the only voter. Acknowledged writes after the point will be lost.",
-    "Stop the other members, and run `mosaik log reset` on them to join the new cluster.",
+    "Stop the other members. Set their data aside, or run `mosaik log reset` on them,",
+    "so that they join the new cluster.",
 )
 
 
@@ -167,7 +168,8 @@ _REWIND_WARNING: Final = (
 @click.option(
     "--new-cluster",
     is_flag=True,
-    help="Force a new cluster with this node as the only voter, after permanent quorum loss.",
+    help="Force a new cluster with this node as the only voter, after permanent quorum loss "
+    "or for --until.",
 )
 @click.option(
     "--group",
@@ -179,7 +181,7 @@ _REWIND_WARNING: Final = (
 @click.option(
     "--until",
     metavar="INDEX|TIME",
-    help="Start the new cluster from the state at this point, and leave out all later entries.",
+    help="Restore the state at this point, and leave out all later entries. Requires --new-cluster.",
 )
 @click.option("--dry-run", is_flag=True, help="Check the backup and the point, and write nothing.")
 @yes_option
@@ -201,8 +203,9 @@ def restore(
 ) -> None:
     """Create a store at URL from the backup in FILE.
 
-    The store belongs to the node whose key is in --data-dir, or else to the node that was backed up. It
-    joins its groups as a new replica, and votes only after the leader has promoted it.
+    The store belongs to the node whose key is in --data-dir, or to a new node if there is no key. Without
+    --data-dir, it belongs to the node that was backed up. Unless --new-cluster is given, it joins its groups
+    as a new replica, and votes only after the leader has promoted it.
 
     --until names the last entry to keep, or a time such as 2026-03-01T14:30:00Z. The command first says what
     it will leave out. Revoked credentials and retired keys stay so.

@@ -90,8 +90,9 @@ def _report_if_superseded(core: Core, info: ClusterInfo) -> None:
             core,
             info,
             f"{core.cluster_id[:5].hex()} has no leader, and {info.cluster_id[:5].hex()} has a leader and "
-            "different commands. If `mosaik recover` discarded this replica, run `mosaik log reset` here so "
-            "that this node joins the other cluster. If it chose this replica, reset the other nodes instead",
+            "different commands. If a restore or `mosaik recover` discarded this replica, stop this node and "
+            "run `mosaik log reset` here, so that it joins the other cluster. If this is the replica to "
+            "keep, reset the other nodes instead",
         )
 
 

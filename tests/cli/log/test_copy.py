@@ -204,7 +204,7 @@ def test_interrupted_copy_can_be_removed_and_retried(
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
     assert 0 < log["entries"] < 6000
-    assert "remove that store first" in refused(capsys, source, target)
+    assert "set that store aside first" in refused(capsys, source, target)
     shutil.rmtree(tmp_path / "lmdb")
     assert main(["log", "copy", source, target]) == 0
     assert content(source) == content(target)

@@ -142,6 +142,20 @@ def test_dump_prints_one_entry_per_line(tmp_path: Path, capsys: Capsys) -> None:
     assert (three["payload"], three["size"]) == (None, 0)
 
 
+@pytest.mark.parametrize("name", ["app.bakup", "backups/app"])
+def test_dump_of_missing_backup_names_the_file(name: str, capsys: Capsys) -> None:
+    assert main(["log", "dump", name]) == 1
+    assert f"{name} does not exist" in capsys.readouterr().err
+
+
+def test_dump_warns_only_if_range_is_empty(tmp_path: Path, capsys: Capsys) -> None:
+    url = make_store("sqlite", tmp_path)
+    assert main(["log", "dump", url, "--from", "1000"]) == 0
+    assert not capsys.readouterr().err
+    assert main(["log", "dump", url, "--from", "1001"]) == 0
+    assert "no entry is in that range" in capsys.readouterr().err
+
+
 def test_dump_filters_by_group_and_index_range(tmp_path: Path, capsys: Capsys) -> None:
     url = make_store("sqlite", tmp_path)
     with closing(open_storage(url, peer=PEER)) as store:
