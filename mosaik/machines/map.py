@@ -13,7 +13,13 @@ from blake3 import blake3
 from mosaik.errors import CodecError, ConfigError, Rejected
 from mosaik.machines.calls import Command, Query
 from mosaik.machines.segmented_dict import SegmentedDict
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine, has_complete_snapshots
+from mosaik.machines.state_machine import (
+    ApplyContext,
+    Hasher,
+    Internals,
+    StateMachine,
+    has_complete_snapshots,
+)
 from mosaik.primitives.encoding.canonical import may_hold_set
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
@@ -203,6 +209,22 @@ class Map(StateMachine["MapCommand[K, V]", "MapQuery[K]", "V | None"], Generic[K
 
     def signature(self) -> Digest:
         return self._signature
+
+    def _mosaik_internals(self) -> Internals:
+        is_plain = self._is_plain and type(self).apply is Map[K, V].apply
+        return (
+            super()._mosaik_internals()._replace(apply_plain=self._insert_all if is_plain else None)
+        )
+
+    def _insert_all(self, commands: Iterable[MapCommand[K, V]]) -> list[V | None]:
+        """Apply the first commands, as long as they are inserts. Keys and values must be `_PLAIN`."""
+        put = self._items.put
+        results: list[V | None] = []
+        for command in commands:
+            if not isinstance(command, _Insert):
+                break
+            results.append(put(command.key, command.value))
+        return results
 
     def apply(self, command: MapCommand[K, V], context: ApplyContext) -> Any:
         if isinstance(command, _Insert):  # The usual case needs no dispatch.
