@@ -23,7 +23,7 @@ BUGS = [
     bug("a branch may put a key twice", skips(kv._written_by)),
     bug(
         "a comparison tests one key of a range",
-        edits(transactions._holds, "return False", "return False\n        break"),
+        edits(transactions._Execution._holds, "for item in items:", "for item in [*items][:1]:"),
     ),
     bug("a lease may last one second", edits(leases.serve_grant, "_MIN_TTL", "1")),
     bug("events lack prev_kv", edits(watch._Watch.fields, "if has_previous", "if False")),

@@ -194,6 +194,22 @@ def test_page_ends_at_the_limit_the_size_or_the_prefix() -> None:
         (lambda: Transaction(cast("Any", (Delete("a"),)), ()), ConfigError, "takes conditions"),
         (lambda: Transaction((), (Delete("a"),) * 129), FrameTooLarge, "the limit is 128"),
         (lambda: Transaction((), (Put("a", bytes(2**20)),) * 4), FrameTooLarge, "4,194,304"),
+        (
+            lambda: Transaction((), (Transaction((), (Delete("a"),) * 128),) * 8),
+            FrameTooLarge,
+            "1,032 parts",
+        ),
+        (
+            lambda: Transaction((), (), (Transaction((), (Put("a", bytes(2**20)),)),) * 4),
+            FrameTooLarge,
+            "4,194,308 bytes",
+        ),
+        (
+            lambda: Transaction((Compare("a", "value", "==", bytes(2**20)),) * 4),
+            FrameTooLarge,
+            "4,194,308",
+        ),
+        (lambda: Transaction((), (), cast("Any", (Get("a"),))), ConfigError, "`otherwise` takes"),
         (lambda: Put("", b""), ConfigError, "empty"),
         (lambda: Get("\U0010ff00"), ConfigError, "reserved"),
         (lambda: Put("a", b"", ttl=1, lease=1), ConfigError, "only one"),

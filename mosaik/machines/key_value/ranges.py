@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from operator import attrgetter
-from typing import Any, Literal, get_args
+from typing import Any, Final, Literal, get_args
 
 import msgspec
 
@@ -25,6 +25,7 @@ from mosaik.machines.key_value.keys import prefix_range, sort_key
 from mosaik.machines.key_value.limits import Request, check_prefix, check_range
 
 Field = Literal["value", "revision", "create_revision", "version", "lease"]
+FIELDS: Final[tuple[Field, ...]] = get_args(Field)
 
 
 class Page(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -83,7 +84,7 @@ class Range(Request, Query[Page], frozen=True):
         check_range(self.key, self.end)
         if self.revision < 0 or self.limit < 0 or not 0 <= (self.skip or 0) < 1 << 31:
             raise ConfigError("the revision, limit and skip of a range must be 0 or more")
-        if self.sort_by not in (fields := ("key", *get_args(Field))):
+        if self.sort_by not in (fields := ("key", *FIELDS)):
             raise ConfigError(f"sort_by must be one of {', '.join(fields)}, not {self.sort_by!r}")
 
     @staticmethod

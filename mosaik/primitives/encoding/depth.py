@@ -11,6 +11,8 @@ MAX_NESTING: Final = 128
 #: The number of tokens in the first, short scan. It covers a command that consists of a few large
 #: values.
 _QUICK_SCAN_TOKENS: Final = 32
+#: Up to this size, counting bytes costs less than that scan.
+_QUICK_COUNT_BYTES: Final = 4096
 
 
 def _sizes() -> list[int]:
@@ -55,7 +57,7 @@ def is_too_deep(encoded: bytes) -> bool:
     # start a container. Only otherwise scan all of it.
     if len(encoded) <= MAX_NESTING:
         return False
-    found = _scan(encoded, _QUICK_SCAN_TOKENS)
+    found = _scan(encoded, _QUICK_SCAN_TOKENS) if len(encoded) > _QUICK_COUNT_BYTES else None
     if found is None and len(encoded.translate(None, _NO_CONTAINER)) > MAX_NESTING:
         found = _scan(encoded, len(encoded))
     return bool(found)
