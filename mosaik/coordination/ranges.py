@@ -5,8 +5,6 @@ from collections.abc import Awaitable, Callable
 from heapq import merge
 from itertools import chain, islice
 
-from msgspec.structs import replace
-
 from mosaik.machines.key_value import Item, Outcome, Page, Range
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
 from mosaik.machines.key_value.ranges import without_values
@@ -39,8 +37,10 @@ async def finish_page(read: Read, page: Page) -> Page:
 
 async def finish_outcome(read: Read, outcome: Outcome) -> Outcome:
     """Finish every page of a transaction's outcome."""
-    results = [
-        await (finish_page(read, each) if isinstance(each, Page) else finish_outcome(read, each))
-        for each in outcome.results
-    ]
-    return replace(outcome, results=tuple(results))
+    results = list(outcome.results)
+    for number, each in enumerate(results):
+        if not isinstance(each, Page):
+            results[number] = await finish_outcome(read, each)
+        elif each.rest is not None:
+            results[number] = await finish_page(read, each)
+    return Outcome(outcome.succeeded, outcome.revision, tuple(results))
