@@ -12,7 +12,7 @@ import pytest
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 
@@ -40,6 +40,24 @@ def test_counter_wraps_around_at_64_bits() -> None:
     counter = Counter()
     assert run(counter, Counter.Reset(2**63 - 1), Counter.Increment(1)) == [2**63 - 1, -(2**63)]
     Codec[int](counter.result_type).encode(counter.query(Counter.Value()))
+
+
+def test_map_inserts_in_one_pass_as_it_does_one_by_one() -> None:
+    inserts = [Map.Insert(key, value) for value, key in enumerate("abaca")]
+    together, singly = Map(str, int), Map(str, int)
+    apply_plain = internals_of(together).apply_plain
+    assert apply_plain is not None
+    assert apply_plain([*inserts, Map.Remove("a"), Map.Insert("d", 1)]) == run(singly, *inserts)
+    assert list(together.snapshot()) == list(singly.snapshot())
+
+
+def test_map_with_own_apply_or_mutable_values_inserts_one_by_one() -> None:
+    class Ignoring(Map[str, int]):
+        def apply(self, command: Any, context: ApplyContext) -> None:
+            return None
+
+    assert internals_of(Ignoring(str, int)).apply_plain is None
+    assert internals_of(Map(str, list[int])).apply_plain is None
 
 
 def test_map_commands_return_the_previous_value() -> None:
