@@ -12,6 +12,7 @@ from mosaik.machines.context import ApplyContext as ApplyContext  # noqa: PLC041
 from mosaik.machines.evaluation.runner import Runner
 from mosaik.machines.events import EventHistory
 from mosaik.machines.values.copying import detach
+from mosaik.machines.values.result_codec import NO_TYPED_RESULTS, ResultCodec, TypedResults
 from mosaik.primitives.access import Caller
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
@@ -118,10 +119,11 @@ class Internals(NamedTuple):
         authorize: Raises `PermissionDenied` for a command, query or event request that a caller may
             not make, although its role allows that kind of request. It does not read the state.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
-            cannot be rejected and return a number. It returns their results.
+            cannot be rejected and return an atom. It returns their results.
         state_layout: Describes what the bytes of a snapshot depend on, besides the state and the
             version. Members compare their digests only if it is equal.
         is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
+        typed_results: The results that are encoded by their declared types.
     """
 
     required_version: Callable[[Any], int]
@@ -137,6 +139,7 @@ class Internals(NamedTuple):
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
     state_layout: Callable[[], str] = str
     is_event_chunk: Callable[[bytes], bool] = lambda _: False
+    typed_results: TypedResults = NO_TYPED_RESULTS
 
 
 @lru_cache(maxsize=256)
@@ -367,6 +370,15 @@ class StateMachine(ABC, Generic[C, Q, R]):
 def internals_of(machine: StateMachine[Any, Any, Any]) -> Internals:
     """Return the parts of a machine that only mosaik uses."""
     return machine._mosaik_internals()  # pyright: ignore[reportPrivateUsage]
+
+
+def result_codec_of(
+    machine: StateMachine[Any, Any, Any], *, across_versions: bool = False
+) -> ResultCodec:
+    """Return a new codec for a machine's results."""
+    declared = (machine.command_type, machine.query_type, machine.result_type)
+    typed = internals_of(machine).typed_results
+    return ResultCodec(declared, typed=typed, across_versions=across_versions)
 
 
 def has_complete_snapshots(machine: object, built_in: type, attributes: Collection[str]) -> bool:

@@ -8,8 +8,8 @@ from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.groups.encoded_result import EncodedResult
-from mosaik.machines.state_machine import StateMachine, internals_of
-from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.machines.state_machine import StateMachine, internals_of, result_codec_of
+from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.machines.values.unknown import mark_literals
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.transport.contract import MAX_FRAME
@@ -32,8 +32,7 @@ class OutcomeCodec:
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
-        declared = (machine.command_type, machine.query_type, machine.result_type)
-        self._results = ResultCodec(declared, across_versions=True)
+        self._results = result_codec_of(machine, across_versions=True)
         self._version = machine.version
         self._result_type = internals_of(machine).result_type
 

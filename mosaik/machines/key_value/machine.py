@@ -51,6 +51,7 @@ from mosaik.machines.state_machine import (
     StateMachine,
     has_complete_snapshots,
 )
+from mosaik.machines.values.result_codec import TypedResults
 from mosaik.primitives.ids import Digest
 
 _LeaseResult = LeaseInfo | LeaseIds | Claim | Claimants | LockState
@@ -109,12 +110,18 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     def _mosaik_internals(self) -> Internals:
         inherited, store = super()._mosaik_internals(), self._store
+        # The code of a subclass may put anything in a result.
+        are_exact = all(
+            getattr(type(self), name) is getattr(KeyValue, name)
+            for name in ("apply", "apply_batch", "query")
+        )
         return inherited._replace(
             event_history=store.history,
             leader_timers=store.leases.timers,
             set_query_context=self._clock.connect,
             authorize=authorize,
             apply_plain=store.apply_plain if type(self).apply is KeyValue.apply else None,
+            typed_results=TypedResults(Item | Page | Outcome, are_exact),
         )
 
     @property
@@ -145,14 +152,14 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
     def _apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
         store, at = self._store, context.cursor
         match command:
+            case Transaction():
+                return apply_transaction(store, command, context)
             case Put():
                 check_put(store, command)
                 apply_put(store, command, context)
                 return store.history.revision_so_far
             case Delete():
                 return store.delete(command.key, command.end)
-            case Transaction():
-                return apply_transaction(store, command, context)
             case Compact():
                 return store.compact(command.revision)
             case SetQuota():

@@ -20,6 +20,7 @@ from mosaik.machines.key_value import machine as key_value
 from mosaik.machines.key_value.requests import Compact, Delete, Grant, SetQuota, Transaction
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.machines.key_value.store import Store
+from mosaik.machines.state_machine import Internals, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionId
 from tests.planting import edits
@@ -34,6 +35,10 @@ class GeneralKeyValue(KeyValue):
         result = self._apply(command, context)
         self._store.history.commit()
         return result
+
+    def _mosaik_internals(self) -> Internals:
+        typed = internals_of(KeyValue()).typed_results
+        return super()._mosaik_internals()._replace(typed_results=typed)
 
 
 def random_command(rng: random.Random) -> Any:

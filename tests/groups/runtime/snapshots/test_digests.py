@@ -13,7 +13,9 @@ import pytest_asyncio
 
 from mosaik import SnapshotPolicy
 from mosaik.groups.runtime.snapshots import digests
-from mosaik.machines import Counter, Map, StateMachine
+from mosaik.machines import Counter, KeyValue, Map, StateMachine
+from mosaik.machines.key_value import Put, Transaction
+from mosaik.machines.values.result_codec import ResultCodec
 from tests.groups.fakes import KEY, World, fast
 from tests.groups.runtime.snapshots.harness import ONE, AnyGroup
 from tests.waiting import until
@@ -112,6 +114,26 @@ async def test_difference_without_majority_is_reported_until_states_are_equal(
     later = await snapshot_all(groups)
     await until(lambda: equal_at(caplog).count(later) == 6)
     assert (await groups[2].inspect()).diverged == {}
+
+
+async def test_member_with_results_cached_by_0_9_0_is_equal_and_answers_retry(
+    form: Form, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    groups = await form([KeyValue() for _ in range(3)])
+    old, new, _ = (group._running.host.applier.sessions for group in groups)
+    command = Transaction(then=(Put("a", b"1"),))
+    with monkeypatch.context() as patch:  # This leaves the table that an old snapshot restores.
+        patch.setattr(old, "codec", ResultCodec([KeyValue().result_type]))
+        first = await groups[0].execute(command, idempotency_key="once")
+    retry = await groups[0].execute(command, idempotency_key="once")
+    assert retry.result == first.result
+    index = await groups[0].execute(Put("b", b"2"))
+    for group in groups:
+        await group.when().committed().reaches(index)
+        await group.snapshot()
+    assert old.keys.export() != new.keys.export()
+    await until(lambda: equal_at(caplog).count(index) == 6 or "differ" in caplog.text)
+    assert "differ" not in caplog.text
 
 
 async def test_states_from_different_code_versions_are_not_compared(
