@@ -10,7 +10,14 @@ from msgspec.structs import replace
 
 from mosaik.coordination.lease import Lease
 from mosaik.coordination.ranges import finish_outcome, finish_page
-from mosaik.coordination.target import Target, check_target, execute, query, require_cluster
+from mosaik.coordination.target import (
+    Target,
+    check_target,
+    execute,
+    query,
+    query_seen,
+    require_cluster,
+)
 from mosaik.coordination.watching import DEFAULT_TIMEOUT, Watch
 from mosaik.errors import ConfigError, LeaseLost, OutcomeUnknown, QueryOffline
 from mosaik.machines.key_value import (
@@ -66,9 +73,13 @@ class KV:
     async def _step(self, request: Range) -> Page:
         return await query(self._target, request)
 
+    async def _read_rest(self, rest: Range) -> Page:
+        """Read a further step. It names its revision, so every member that has that gives the same items."""
+        return await query_seen(self._target, rest)
+
     async def read(self, request: Range) -> Page:
         """Read a range of keys at one revision, however large it is. See `Range` for the options."""
-        return await finish_page(self._step, await self._step(request))
+        return await finish_page(self._read_rest, await self._step(request))
 
     async def count(self, prefix: str = "") -> int:
         """Return the number of keys with a prefix."""
@@ -93,7 +104,7 @@ class KV:
         page = await self._step(replace(request, key=first))
         while page.rest is not None and not page.items:  # The step found only later keys.
             await asyncio.sleep(0)
-            step = await self._step(page.rest)
+            step = await self._read_rest(page.rest)
             page = replace(
                 page, items=step.items, more=len(step.items) < page.count, rest=step.rest
             )
@@ -192,7 +203,7 @@ class KV:
         command = Transaction(tuple(when), tuple(then), tuple(otherwise))
         outcome = await execute(self._target, command)
         try:
-            return await finish_outcome(self._step, outcome)
+            return await finish_outcome(self._read_rest, outcome)
         except (KeyValueRejected, QueryOffline) as error:  # These would mean that nothing changed.
             message = f"the transaction was applied, but its results cannot be read: {error}"
             raise OutcomeUnknown(message, [command]) from error

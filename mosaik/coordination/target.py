@@ -67,6 +67,8 @@ class _Client(Protocol):
 
     def read_events(self, request: EventRequest, /, *, timeout: float) -> Awaitable[EventPage]: ...
 
+    def query(self, query: Any, consistency: str, /) -> Awaitable[Any]: ...
+
 
 def check_target(target: Target) -> Target:
     """Return the target, or raise `ConfigError` unless it is an asynchronous client or group."""
@@ -118,6 +120,16 @@ async def execute(target: Target, command: Command[R]) -> R:
 async def execute_urgent(target: Target, command: Command[R]) -> R:
     """Replicate a small command ahead of the target's other calls. It may be applied more than once."""
     return cast("R", (await target._execute_urgent(command)).result)  # pyright: ignore[reportPrivateUsage]
+
+
+async def query_seen(target: Target, request: Query[R]) -> R:
+    """Run a query on a state at least as new as every result that the target has received.
+
+    A client needs no quorum for that. A member does, because its state goes back while it is rebuilt.
+    """
+    if _is_member(target):
+        return await query(target, request)
+    return cast("R", await cast("_Client", target).query(request, "weak"))
 
 
 async def query(target: Target, request: Query[R]) -> R:

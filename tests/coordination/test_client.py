@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
 
 from mosaik import Client, ConsensusConfig, GroupKey, Network
 from mosaik.config import ClientsSection
-from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put
+from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put, Range
 from mosaik.errors import Compacted, ConfigError, LockUnavailable, Rejected
 from mosaik.machines import KeyValue
 from mosaik.machines.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
@@ -51,6 +52,26 @@ async def test_handles_work_on_a_client() -> None:
                 assert await election.leader() == Holder(b"me", second.token)
             with pytest.raises(Compacted):
                 await anext(kv.watch(since=0))
+
+
+@pytest.mark.asyncio
+async def test_read_in_steps_asks_quorum_once_and_sees_one_revision(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+        kv, query, value = KV(client), client.query, bytes(300_000)
+        levels: list[str] = []
+
+        async def query_and_overwrite(request: Range, consistency: Any = "strong") -> Any:
+            levels.append(consistency)
+            page = await query(request, consistency)
+            await KV(node.group).put("c", b"later")
+            return page
+
+        await kv.transaction(then=[Put(key, value) for key in "abc"])
+        monkeypatch.setattr(client, "query", query_and_overwrite)
+        assert [item.value for item in (await kv.read(Range("a", "z"))).items] == [value] * 3
+        assert levels == ["strong", "weak", "weak"]
 
 
 @pytest.mark.asyncio

@@ -219,8 +219,8 @@ class _ObservedClient:
             case _:
                 pass
 
-    def query(self, query: Any, /) -> Awaitable[Any]:
-        return self._client.query(query)
+    def query(self, query: Any, consistency: Any = "strong", /) -> Awaitable[Any]:
+        return self._client.query(query, consistency)
 
     def read_events(
         self, request: EventRequest, /, *, timeout: float | None = None
