@@ -23,14 +23,15 @@ from bench import failures as failing
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
 from bench.clients import crowd, failover, locks, startup
-from bench.groups import flood
-from bench.groups.compare import Comparison, Failure, compare
+from bench.groups import flood, turns
+from bench.groups.compare import Comparison, compare
 from bench.groups.on_etcd import Etcd
 from bench.groups.on_floor import Floor
-from bench.groups.on_mosaik import Mosaik, MosaikFront
+from bench.groups.on_mosaik import Mosaik
 from bench.groups.on_pysyncobj import PySyncObj
+from bench.groups.rows import DEFAULT_ROWS, ROWS
 from bench.groups.system import System, Workload
-from bench.groups.tables import tables
+from bench.groups.tables import tables, turn_tables
 from bench.report import DOCS, Report, write
 from bench.storage import run as run_storage
 from mosaik.cli.node.run import run_async
@@ -53,13 +54,12 @@ RIVALS: dict[str, Callable[[], System]] = {
     "pysyncobj": lambda: PySyncObj("defaults"),
     "floor": Floor,
 }
-CHART = [WORKLOADS[name] for name in ("put-256", "get-256", "put-1")]
 #: The one-way network delay of the ``delay`` part, in seconds.
 DELAY = 0.001
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the benchmarks and print their tables. Return 1 if a measurement of mosaik failed."""
+    """Run the benchmarks and print their tables. Return 1 if a row or a measurement of mosaik failed."""
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PUBLISHED)
     parser.add_argument("--puts", type=int, default=3_000_000, help="length of the snapshot runs")
@@ -72,8 +72,21 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     parser.add_argument("--rivals", nargs="*", choices=RIVALS, default=list(RIVALS))
     parser.add_argument(
-        "--against", default=baseline.COMMIT, help="the commit of `baseline` and `records`"
+        "--rows",
+        nargs="+",
+        choices=ROWS,
+        default=DEFAULT_ROWS,
+        metavar="ROW",
+        help="the rows of `versus-etcd`: %(choices)s",
     )
+    parser.add_argument("--turn-seconds", type=float, default=0.8, help="duration of a row's turns")
+    parser.add_argument(
+        "--postgres",
+        default=os.environ.get("MOSAIK_TEST_POSTGRES_URL"),
+        metavar="URL",
+        help="a server for `postgres-seq-put` (default: $MOSAIK_TEST_POSTGRES_URL)",
+    )
+    parser.add_argument("--against", help="the commit of `versus-etcd`, `baseline` and `records`")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
@@ -81,10 +94,10 @@ def main(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     results: dict[str, object] = {"machine": _machine()}
-    failures: list[Failure] = []
+    has_failed = False
     for name in options.only:
         report = PARTS[name](options)
-        failures += report.data.failures if isinstance(report.data, Comparison) else []
+        has_failed |= _has_failed(report.data)
         text = f"{_machine()}\n\n{report.text}"
         results[name] = report._asdict()
         if not options.json:
@@ -93,7 +106,13 @@ def main(arguments: Sequence[str]) -> int:
             write(DOCS / "reference" / "benchmarks.md", name, text)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))
-    return int(any(each.system.startswith("mosaik") for each in failures))
+    return int(has_failed)
+
+
+def _has_failed(data: object) -> bool:
+    if isinstance(data, Comparison):
+        return any(each.system.startswith("mosaik") for each in data.failures)
+    return isinstance(data, turns.Turns) and bool(data.failures)
 
 
 def _storage(options: argparse.Namespace) -> Report:
@@ -104,15 +123,6 @@ def _groups(options: argparse.Namespace) -> Report:
     systems = [*map(Mosaik, options.stores), *(RIVALS[name]() for name in options.rivals)]
     workloads = [WORKLOADS[name] for name in options.workloads]
     comparison = run_async(compare(systems, workloads, runs=options.runs, seconds=options.seconds))
-    if options.write:
-        names = [each.name for each in systems[len(options.stores) - 1 :][:3]]
-        shown = [
-            result
-            for workload in CHART
-            for result in comparison.results
-            if result.workload == workload and result.system in names
-        ]
-        draw(DOCS / "images" / "benchmark.svg", shown)
     return Report(tables(comparison), comparison)
 
 
@@ -125,19 +135,26 @@ def _delay(options: argparse.Namespace) -> Report:
     return Report(tables(comparison), comparison)
 
 
-def _etcd_protocol(options: argparse.Namespace) -> Report:
-    systems: list[System] = [MosaikFront(options.stores[-1]), Etcd()]
-    workloads = [WORKLOADS[name] for name in ("put-256", "get-256")]
-    comparison = run_async(
-        compare(systems, workloads, runs=min(options.runs, 3), seconds=options.seconds, kill=False)
+def _versus_etcd(options: argparse.Namespace) -> Report:
+    measured = turns.run(
+        options.rows,
+        options.stores[-1],
+        commit=options.against,
+        postgres=options.postgres,
+        turns=options.runs,
+        seconds=options.turn_seconds,
     )
-    return Report(tables(comparison), comparison)
+    found = run_async(measured)
+    if options.write and (rows := found.against_etcd()):
+        draw(DOCS / "images" / "benchmark.svg", rows)
+    method = f"{options.runs} turns of {options.turn_seconds:g} s, on `{options.stores[-1]}`."
+    return Report(f"{method}\n\n{turn_tables(found)}", found)
 
 
 def _baseline(options: argparse.Namespace, *, only_records: bool = False) -> Report:
     measured = baseline.run(
         options.stores[-1],
-        commit=options.against,
+        commit=options.against or baseline.COMMIT,
         runs=options.runs,
         seconds=options.seconds,
         only_records=only_records,
@@ -214,10 +231,10 @@ def _streams(options: argparse.Namespace) -> Report:
 
 
 PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
+    "versus-etcd": _versus_etcd,
     "storage": _storage,
     "groups": _groups,
     "delay": _delay,
-    "etcd-protocol": _etcd_protocol,
     "baseline": _baseline,
     "records": partial(_baseline, only_records=True),
     "machines": _machines,

@@ -10,8 +10,8 @@ from typing import Any, Final
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
-from bench.groups.compare import Result
-from bench.groups.tables import describe
+from bench.groups.rows import ROWS
+from bench.groups.turns import RowResult
 from bench.snapshots import MIB, Growth
 
 __all__ = ["draw", "draw_disk_usage"]
@@ -19,24 +19,36 @@ __all__ = ["draw", "draw_disk_usage"]
 _COLORS: Final = ("#4051b5", "#7b8794", "#c99a2e")
 
 
-def draw(path: Path, results: Sequence[Result]) -> None:
-    """Write an SVG file with a bar chart for each workload of the results."""
-    workloads = list(dict.fromkeys(each.workload for each in results))
-    systems = list(dict.fromkeys(each.system for each in results))
-    figure: Any = Figure(figsize=(10, 1.7), layout="constrained")
-    panels = figure.subplots(1, len(workloads), sharey=True, squeeze=False)[0]
-    for axes, workload in zip(panels, workloads, strict=True):
-        is_latency = workload.outstanding == 1
-        values = {
-            each.system: each.p50_ms if is_latency else each.rate
-            for each in results
-            if each.workload == workload
-        }
-        label = "{:.2f} ms" if is_latency else "{:,.0f}/s"
-        bars = [values.get(name, 0) for name in systems]
-        labels = [label.format(bar) if bar else "no result" for bar in bars]
-        _bars(axes, describe(workload), dict(zip(systems, bars, strict=True)), labels)
-    panels[0].invert_yaxis()
+def draw(path: Path, rows: Mapping[str, RowResult]) -> None:
+    """Write an SVG file with a bar for each row: mosaik's rate as a multiple of etcd's."""
+    figure: Any = Figure(figsize=(10, 0.8 + 0.27 * len(rows)), layout="constrained")
+    axes = figure.subplots()
+    ratios = [row.ratios["etcd"].median for row in rows.values()]
+    colors = [_COLORS[0] if ratio > 1 else _COLORS[1] for ratio in ratios]
+    bars = axes.barh([ROWS[name].title for name in rows], ratios, color=colors, height=0.7)
+    backdrop = {"facecolor": "white", "edgecolor": "none", "pad": 1}
+    axes.bar_label(bars, fmt="%.2f", padding=4, bbox=backdrop)
+    axes.axvline(1, color=_COLORS[2], linewidth=1.5)
+    axes.set_xticks([1], ["etcd = 1"])
+    axes.set(xlim=(0, 1.12 * max(1, *ratios)), ylim=(len(rows) - 0.4, -0.6))
+    title = "mosaik's rate as a multiple of etcd's (longer is faster)"
+    axes.set_title(title, loc="left", fontsize=10, fontweight="bold")
+    axes.tick_params(length=0)
+    axes.spines[["top", "right", "bottom"]].set_visible(False)
+    for role, offset in ("mosaik", 60), ("etcd", 125):
+        cells = [role, *(f"{row.results[role].rate:,.0f}/s" for row in rows.values())]
+        for line, cell in enumerate(cells, -1):
+            axes.annotate(
+                cell,
+                (1, line),
+                (offset, 0),
+                xycoords=("axes fraction", "data"),
+                textcoords="offset points",
+                ha="right",
+                va="center",
+                fontweight="bold" if line < 0 else "normal",
+                annotation_clip=False,
+            )
     _save(figure, path)
 
 
@@ -66,13 +78,3 @@ def _save(figure: Any, path: Path) -> None:
     # Keep text as text, and keep the file identical for identical numbers.
     mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "mosaik"})
     figure.savefig(path, metadata={"Date": None, "Creator": None})
-
-
-def _bars(axes: Any, title: str, values: Mapping[str, float], labels: list[str]) -> None:
-    bars = axes.barh(list(values), list(values.values()), color=_COLORS, height=0.7)
-    axes.bar_label(bars, labels, padding=4)
-    axes.set_title(title, loc="left", fontsize=10, fontweight="bold")
-    axes.set_xticks([])
-    axes.margins(x=0.35)
-    axes.tick_params(length=0)
-    axes.spines[["top", "right", "bottom"]].set_visible(False)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from statistics import quantiles
 from typing import Final
 
 import msgspec
@@ -28,7 +27,7 @@ class Sample(msgspec.Struct, frozen=True):
     """One measurement.
 
     Attributes:
-        rate: Operations acknowledged per second, after the warm-up.
+        rate: Operations acknowledged per second, from the warm-up's end to the last reply.
         p50: Their median latency in milliseconds.
         p99: The 99th percentile in milliseconds.
         failed: The number of failed operations.
@@ -56,7 +55,7 @@ class ClosedLoop:
 
     def __init__(self, seconds: float, warm_up: float) -> None:
         self._seconds, self._warm_up = seconds, warm_up
-        self._begin = self._end = 0.0
+        self._begin = self._end = self._last = 0.0
         self._latencies: list[float] = []
         self._failed = self._sent = self._drained = 0
 
@@ -74,21 +73,23 @@ class ClosedLoop:
                 raise TimeoutError(f"operations were still unanswered after {_DRAIN_TIMEOUT:g} s")
             await asyncio.sleep(0.01)
         cpu = time.process_time() - cpu
-        if len(self._latencies) < 2:
-            raise RuntimeError(f"hardly any operation succeeded; {self._failed} failed")
-        cuts = quantiles(self._latencies, n=100)
-        rate = len(self._latencies) / self._seconds
-        return Sample(rate, cuts[49] * 1000, cuts[98] * 1000, self._failed, self._sent, cpu)
+        if not self._latencies:
+            raise RuntimeError(f"no operation succeeded; {self._failed} failed")
+        count = len(self._latencies)
+        self._latencies.sort()
+        p50, p99 = (1000 * self._latencies[count * percent // 100] for percent in (50, 99))
+        return Sample(count / (self._last - self._begin), p50, p99, self._failed, self._sent, cpu)
 
     def done(self, started: float, succeeded: bool) -> None:
         """Record a completed operation, and start the next one unless the time is up."""
         now = time.perf_counter()
         if not succeeded:
             self._failed += 1
+        elif now >= self._begin:
+            self._latencies.append(now - started)
         if now >= self._end:
+            self._last = now
             self._drained += 1
             return
-        if succeeded and now >= self._begin:
-            self._latencies.append(now - started)
         self._sent += 1
         self._send(self._sent - 1)

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Iterable, Sequence
+import tempfile
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
-__all__ = ["ClientFailed", "NotRun", "cpu_seconds", "resident_mib", "run_client"]
+__all__ = ["ClientFailed", "NotRun", "cpu_seconds", "open_client", "resident_mib", "run_client"]
 
 T = TypeVar("T")
 
@@ -22,6 +24,45 @@ class NotRun(Exception):
 
 class ClientFailed(RuntimeError):
     """A client process failed. The message ends with its error output."""
+
+    @property
+    def summary(self) -> str:
+        """The message's last line of text, without the frame of an exception group."""
+        return str(self).rstrip("+- \n").splitlines()[-1].lstrip("| ")
+
+
+@asynccontextmanager
+async def open_client(
+    module: str, *arguments: str, wrapper: Sequence[str] = ()
+) -> AsyncGenerator[Callable[[str], Awaitable[bytes]]]:
+    """Run a client module during the block.
+
+    Yield a function that writes some input, and returns the next line of output or raises `ClientFailed`.
+    """
+
+    async def exchange(text: str) -> bytes:
+        assert child.stdin is not None
+        assert child.stdout is not None
+        if not child.stdin.is_closing():
+            child.stdin.write(text.encode())
+        if line := await child.stdout.readline():
+            return line
+        errors.seek(0)
+        raise ClientFailed(f"{module} failed: {errors.read().decode(errors='replace')[-2000:]}")
+
+    with tempfile.TemporaryFile() as errors:
+        child = await asyncio.create_subprocess_exec(
+            *(*wrapper, sys.executable, "-m", module, *arguments),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=errors,
+        )
+        try:
+            yield exchange
+        finally:
+            with suppress(ProcessLookupError):
+                child.kill()
+            await child.wait()
 
 
 async def run_client(

@@ -11,13 +11,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bench.groups.callers import callers
 from bench.groups.compare import Measurement, compare
-from bench.groups.grpc import GrpcConnection
+from bench.groups.grpc import GrpcConnection, encode_field
 from bench.groups.on_etcd import Etcd, connect
 from bench.groups.relay import direct_routes
 from bench.groups.system import Workload
 from bench.groups.tables import tables
-from bench.load import Sample
+from bench.load import ClosedLoop, Sample
 from bench.processes import ClientFailed, NotRun
 from bench.report import Report
 
@@ -44,11 +45,11 @@ async def test_grpc_client_writes_distinct_keys_and_reports_refused_call(tmp_pat
             assert [await outcomes.get() for _ in range(100)] == [True] * 100
 
         host, port = leader.split(":")
-        transport, connection = await asyncio.get_running_loop().create_connection(
-            lambda: GrpcConnection("/etcdserverpb.KV/Put", done), host, int(port)
-        )
-        connection.call(GrpcConnection.request(b"", b"a value without a key"))
-        assert not await outcomes.get()
+        loop = asyncio.get_running_loop()
+        transport, connection = await loop.create_connection(GrpcConnection, host, int(port))
+        value = encode_field(2, bytes(300_000))  # It exceeds a frame, and the window of a stream.
+        assert await connection.call("/etcdserverpb.KV/Put", [encode_field(1, b"large") + value])
+        assert not await connection.call("/etcdserverpb.KV/Put", [value]), "it has no key"
         transport.abort()
 
         command = ["etcdctl", "--endpoints", leader, "get", "--prefix", "key-", "-w", "json"]
@@ -59,6 +60,34 @@ async def test_grpc_client_writes_distinct_keys_and_reports_refused_call(tmp_pat
         pytest.skip(str(reason))
     finally:
         await etcd.stop()
+
+
+async def test_callers_in_closed_loop_stay_on_their_connections() -> None:
+    async def slowly(*_: object) -> bool:
+        return await asyncio.sleep(0.05, result=False)
+
+    async def quickly(*_: object) -> bool:
+        return await asyncio.sleep(0, result=True)
+
+    slow, fast = Mock(put=Mock(side_effect=slowly)), Mock(put=quickly)
+    loop = ClosedLoop(0.02, 0)
+    async with callers([slow, fast], Workload("put", 2, connections=2), loop.done) as send:
+        sample = await loop.run(send, 2)
+    assert slow.put.call_count == sample.failed == 1
+
+
+@pytest.mark.parametrize("copies", [1, 2])
+async def test_watch_operation_fails_if_events_are_repeated(copies: int) -> None:
+    async def put(_: str, value: bytes) -> None:
+        deliver = store.subscribe.call_args.args[1]
+        deliver(value * copies)
+
+    store, outcomes = AsyncMock(put=put), asyncio.Queue[bool]()
+    async with callers(
+        [store], Workload("watch", 1), lambda _, ok: outcomes.put_nowait(ok)
+    ) as send:
+        send(0)
+        assert await outcomes.get() == (copies == 1)
 
 
 async def test_compare_lists_failed_measurement_and_continues_on_new_members(

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
-import subprocess
 import sys
 import tempfile
 import time
@@ -19,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from bench import many_groups
 from bench.baseline import counted
+from bench.commits import install, wrapper_of
 from bench.groups.compare import measure, running
 from bench.groups.on_mosaik import Mosaik
 from bench.groups.system import Workload
@@ -36,7 +35,7 @@ _SEQUENTIAL: Final = Workload("put", 1)
 _SATURATING: Final = Workload("put", 1000)
 _WORKLOADS: Final = (
     *(_SEQUENTIAL, Workload("put", 256), _SATURATING, Workload("get", 256)),
-    *(Workload("handle", 256), Workload("lock", 4), Workload("put", 256, 4096)),
+    *(Workload("write", 256), Workload("lock", 4), Workload("put", 256, 4096)),
 )
 _REPLAYED: Final = 300_000
 
@@ -59,12 +58,12 @@ async def run(storage: str, *, commit: str, runs: int, seconds: float, only_reco
     parts = [_records] * runs if only_records else [*parts * runs, _counts]
     with tempfile.TemporaryDirectory(prefix="mosaik-bench-") as name:
         try:
-            sources = (_install(Path(name), commit), ROOT)
+            sources = (install(Path(name), commit), ROOT)
         except NotRun as reason:
             return f"Not run: {reason}"
         for part, side in product(parts, (0, 1)):
             with tempfile.TemporaryDirectory(dir=name) as directory:
-                version = _Version(_wrapper(sources[side]), storage, seconds, Path(directory))
+                version = _Version(wrapper_of(sources[side]), storage, seconds, Path(directory))
                 GroupKey.generate().write_file(version.directory / "group.key")
                 for what, figure in (await part(version)).items():
                     figures[what][side].append(figure)
@@ -75,24 +74,6 @@ async def run(storage: str, *, commit: str, runs: int, seconds: float, only_reco
         places = 2 if before < 20 else 0
         lines.append(f"| {what} | {before:,.{places}f} | {now:,.{places}f} | {now / before:.3g} |")
     return "\n".join(lines)
-
-
-def _wrapper(source: Path) -> list[str]:
-    # Both versions may cache their bytecode, and neither imports from the working directory.
-    path = f"PYTHONPATH={source}{os.pathsep}{ROOT}"
-    return ["env", "-u", "PYTHONDONTWRITEBYTECODE", "PYTHONSAFEPATH=1", path]
-
-
-def _install(directory: Path, commit: str) -> Path:
-    source, target = directory / "source.tar", directory / "installed"
-    git = ["git", "-C", str(ROOT), "archive", "--prefix=mosaik/", "-o", str(source), commit]
-    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-build-isolation"]
-    try:
-        subprocess.run(git, check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
-        raise NotRun(f"this needs git and a clone that has the commit {commit}") from None
-    subprocess.run([*pip, "--target", str(target), str(source)], check=True, capture_output=True)
-    return target
 
 
 async def _key_value(version: _Version) -> _Figures:

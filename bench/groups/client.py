@@ -1,6 +1,7 @@
 """The client process of every system.
 
-``python -m bench.groups.client load TARGET WORKLOAD SECONDS`` prints a `Sample`.
+``python -m bench.groups.client load TARGET WORKLOAD`` connects, and prints a `Sample` for each line of
+input, which has the seconds of a measurement and of its warm-up. The first line of output is empty.
 ``python -m bench.groups.client failover TARGET PID`` kills the leader and prints the seconds until
 a new put is acknowledged.
 """
@@ -20,7 +21,7 @@ from typing import Final
 import msgspec
 
 from bench.groups.system import Done, Send, Target, Workload
-from bench.load import ClosedLoop, Sample
+from bench.load import ClosedLoop
 from mosaik.cli.node.run import run_async
 
 __all__ = ["WARM_UP"]
@@ -38,10 +39,19 @@ def _connect(target: Target, workload: Workload, done: Done) -> AbstractAsyncCon
     return connection
 
 
-async def _load(target: Target, workload: Workload, seconds: float) -> Sample:
-    loop = ClosedLoop(seconds, WARM_UP)
-    async with _connect(target, workload, loop.done) as send:
-        return await loop.run(send, workload.outstanding)
+async def _load(target: Target, workload: Workload) -> None:
+    def done(started: float, succeeded: bool) -> None:
+        loop.done(started, succeeded)
+
+    requests = asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(requests)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
+    async with _connect(target, workload, done) as send:
+        print(flush=True)
+        async for line in requests:
+            loop = ClosedLoop(*map(float, line.split()))
+            sample = await loop.run(send, workload.outstanding)
+            print(msgspec.json.encode(sample).decode(), flush=True)
 
 
 async def _failover(target: Target, leader: int) -> float:
@@ -65,15 +75,12 @@ async def _failover(target: Target, leader: int) -> float:
         return await first_acknowledgement(send)
 
 
-def main(action: str, target_json: str, *arguments: str) -> None:
+def main(action: str, target_json: str, argument: str) -> None:
     target = msgspec.json.decode(target_json, type=Target)
-    result: Sample | float
     if action == "load":
-        workload = msgspec.json.decode(arguments[0], type=Workload)
-        result = run_async(_load(target, workload, float(arguments[1])))
+        run_async(_load(target, msgspec.json.decode(argument, type=Workload)))
     else:
-        result = run_async(_failover(target, int(arguments[0])))
-    print(msgspec.json.encode(result).decode(), flush=True)
+        print(run_async(_failover(target, int(argument))), flush=True)
 
 
 if __name__ == "__main__":

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import tempfile
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from statistics import median
@@ -13,14 +14,27 @@ from typing import NamedTuple
 
 import msgspec
 
+from bench.groups.client import WARM_UP
 from bench.groups.relay import routes
 from bench.groups.system import System, Target, Workload
 from bench.load import Sample
-from bench.processes import ClientFailed, NotRun, cpu_seconds, resident_mib, run_client
+from bench.processes import ClientFailed, NotRun, cpu_seconds, open_client, resident_mib, run_client
 
-__all__ = ["Comparison", "Failure", "Result", "compare", "measure", "running"]
+__all__ = [
+    "Comparison",
+    "Failure",
+    "Result",
+    "Measurement",
+    "client_of",
+    "compare",
+    "measure",
+    "summarize",
+    "running",
+]
 
 _CLIENT = "bench.groups.client"
+_SETTLE_INTERVAL = 0.05
+_SETTLE_POLLS = 40
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -122,14 +136,13 @@ async def compare(
                 comparison.not_run[system.name] = str(reason)
             except ClientFailed as error:
                 print(f"run {number}/{runs}: {system.name}: {error}", file=sys.stderr, flush=True)
-                last_line = str(error).strip().splitlines()[-1]
-                comparison.failures.append(Failure(system.name, steps.pop(0), last_line))
+                comparison.failures.append(Failure(system.name, steps.pop(0), error.summary))
                 # New members take the remaining steps. They have no keys to read.
                 for read in [each for each in steps if each and each.operation == "get"]:
                     comparison.failures.append(Failure(system.name, read, "skipped"))
                     steps.remove(read)
     for workload, name in sorted(measured, key=lambda key: workloads.index(key[0])):
-        comparison.results.append(_medians(name, workload, measured[workload, name]))
+        comparison.results.append(summarize(name, workload, measured[workload, name]))
     return comparison
 
 
@@ -147,12 +160,41 @@ async def running(system: System, delay: float) -> AsyncGenerator[None]:
 
 async def measure(system: System, workload: Workload, seconds: float) -> Measurement:
     """Run a workload from a new client process that is connected to the leader."""
+    async with client_of(system, workload) as take_turn:
+        return await take_turn(seconds, WARM_UP)
+
+
+@asynccontextmanager
+async def client_of(
+    system: System, workload: Workload
+) -> AsyncGenerator[Callable[[float, float], Awaitable[Measurement]]]:
+    """Start a client of the leader. Yield a function that measures for some seconds after a warm-up."""
+    is_connected = False
+
+    async def take_turn(seconds: float, warm_up: float) -> Measurement:
+        nonlocal is_connected
+        if not is_connected:  # Waiting only now lets several clients start at once.
+            await exchange("")
+            is_connected = True
+        before = cpu_seconds(system.pids)
+        sample = msgspec.json.decode(await exchange(f"{seconds} {warm_up}\n"), type=Sample)
+        await _settle(system)
+        cpu = cpu_seconds(system.pids) - before
+        return Measurement(sample, cpu, max(map(resident_mib, system.pids)))
+
     target = system.target([system.addresses[await system.leader()]])
-    before = cpu_seconds(system.pids)
-    arguments = "load", _json(target), _json(workload), str(seconds)
-    sample = await run_client(Sample, _CLIENT, *arguments, wrapper=target.wrapper)
-    cpu = cpu_seconds(system.pids) - before
-    return Measurement(sample, cpu, max(map(resident_mib, system.pids)))
+    arguments = "load", _json(target), _json(workload)
+    async with open_client(_CLIENT, *arguments, wrapper=target.wrapper) as exchange:
+        yield take_turn
+
+
+async def _settle(system: System) -> None:
+    """Wait for work that outlasts the load, such as a snapshot, so that the right system pays for it."""
+    for _ in range(_SETTLE_POLLS):
+        before = cpu_seconds(system.pids)
+        await asyncio.sleep(_SETTLE_INTERVAL)
+        if cpu_seconds(system.pids) - before < _SETTLE_INTERVAL / 4:
+            return
 
 
 async def _failover(system: System) -> float:
@@ -166,17 +208,20 @@ def _json(value: Target | Workload) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def _medians(name: str, workload: Workload, runs: list[Measurement]) -> Result:
+def summarize(name: str, workload: Workload, runs: list[Measurement]) -> Result:
+    """Reduce a system's runs. CPU times are means, because only some runs include a snapshot."""
     samples = [each.sample for each in runs]
+    rates = [workload.weight * each.rate for each in samples]
+    completed = workload.weight * sum(each.completed for each in samples)
     return Result(
         name,
         workload,
-        rate=median(each.rate for each in samples),
-        rates=[each.rate for each in samples],
+        rate=median(rates),
+        rates=rates,
         p50_ms=median(each.p50 for each in samples),
         p99_ms=median(each.p99 for each in samples),
-        members_cpu_us=median(1e6 * each.members_cpu / each.sample.completed for each in runs),
-        client_cpu_us=median(1e6 * each.cpu / each.completed for each in samples),
+        members_cpu_us=1e6 * sum(each.members_cpu for each in runs) / completed,
+        client_cpu_us=1e6 * sum(each.cpu for each in samples) / completed,
         resident_mib=median(each.resident_mib for each in runs),
         failed=sum(each.failed for each in samples),
     )

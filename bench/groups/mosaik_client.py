@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from time import perf_counter
 from typing import Any, Final
 
-from bench.groups.system import Done, Send, Target, Workload
+from bench.groups.callers import callers
+from bench.groups.system import RANGE_KEYS, Done, Send, Target, Workload
 from bench.load import KEYS, key_names
-from mosaik import Client, GroupKey, Machine, command
+from mosaik import Client, GroupKey, Machine, command, coordination
 from mosaik.coordination import KV, Lock
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
@@ -19,6 +20,7 @@ from mosaik.machines.key_value import Get, Put
 __all__ = ["NETWORK", "Table", "connect"]
 
 NETWORK: Final = "mosaik-bench"
+_TIMEOUT: Final = 60.0
 
 
 class Table(Machine, name="table"):
@@ -32,10 +34,50 @@ class Table(Machine, name="table"):
         self.values[key] = value
 
 
+class _Store(KV):
+    def __init__(self, client: Client[Any, Any, Any]) -> None:
+        super().__init__(client)
+        self._watchers: list[asyncio.Task[None]] = []
+
+    async def has(self, key: str, value: bytes) -> bool:
+        item = await self.get(key)
+        return item is not None and item.value == value
+
+    async def has_range(self, start: str, end: str, last: bytes) -> bool:
+        page = await self.read(coordination.Range(start, end))
+        return len(page.items) == RANGE_KEYS and page.items[-1].value == last
+
+    async def subscribe(self, keys: Sequence[str], deliver: Callable[[bytes], None]) -> None:
+        async def forward(key: str, revision: int) -> None:
+            async for event in self.watch(key, exact=True, since=revision, timeout=_TIMEOUT):
+                deliver(event.value or b"")
+
+        revision = await self.revision()
+        self._watchers += (asyncio.create_task(forward(key, revision)) for key in keys)
+
+
 @asynccontextmanager
 async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
-    """Connect a client. Each operation is one call with its own future."""
-    key, keys, values = GroupKey.from_file(target.options["key"]), key_names(), workload.values()
+    """Connect a `Client` for each of the workload's connections."""
+    key = GroupKey.from_file(target.options["key"])
+    machine: Any = Table if workload.operation == "call" else KeyValue
+    clients: list[Client[Any, Any, Any]] = [
+        Client(NETWORK, bootstrap=target.addresses, key=key, machine=machine(), timeout=_TIMEOUT)
+        for _ in range(workload.connections)
+    ]
+    async with AsyncExitStack() as stack:
+        for client in clients:
+            await stack.enter_async_context(client)
+        if workload.operation in ("put", "get", "call", "lock"):
+            yield _futures(clients[0], workload, done)
+        else:
+            async with callers(list(map(_Store, clients)), workload, done) as send:
+                yield send
+
+
+def _futures(client: Client[Any, Any, Any], workload: Workload, done: Done) -> Send:
+    """Each operation is one call with its own future."""
+    keys, values = key_names(), workload.values()
 
     def on_done(started: float, pending: asyncio.Future[Any]) -> None:
         done(started, pending.exception() is None)
@@ -52,13 +94,7 @@ async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenera
         "put": lambda n: client.execute(Put(keys[n], values[n])),
         "get": lambda n: client.query(Get(keys[n])),
         "call": lambda n: client.execute(Table.put(keys[n], values[n])),
-        "handle": lambda n: asyncio.ensure_future(handle.put(keys[n], values[n])),
         "lock": lambda _: asyncio.ensure_future(lock()),
     }
     start = operations[workload.operation]
-    machine: Any = Table() if workload.operation == "call" else KeyValue()
-    client: Client[Any, Any, Any]
-    async with Client(NETWORK, bootstrap=target.addresses, key=key, machine=machine) as client:
-        if workload.operation == "handle":
-            handle = KV(client)
-        yield send
+    return send

@@ -7,21 +7,27 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager
-from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.groups.grpc import GrpcConnection
-from bench.groups.system import Done, Route, Send, Target, Workload
-from bench.load import KEYS, key_names
+from bench.groups.callers import callers
+from bench.groups.grpc import GrpcConnection, encode_field
+from bench.groups.system import RANGE_KEYS, Done, Route, Send, Target, Workload
 from bench.processes import NotRun
 
 __all__ = ["Etcd", "connect"]
 
 #: Calls in flight per connection. More calls use more connections, which etcd reads in parallel.
 _STREAMS: Final = 64
+#: Nothing compacts etcd's history here, so large values would exceed its default quota.
+_QUOTA: Final = 8 << 30
+# Encoded fields: `RangeResponse.count`, `Compare.target` and `TxnResponse.succeeded`.
+_COUNT_OF_ONE: Final = b"\x20\x01"
+_COUNT_OF_RANGE: Final = bytes([0x20, 0x80 | RANGE_KEYS & 0x7F, RANGE_KEYS >> 7])
+_TARGET_IS_VALUE: Final = b"\x10\x03"
+_SUCCEEDED: Final = b"\x10\x01"
 
 
 class Etcd:
@@ -92,28 +98,62 @@ async def _start_member(
             *("--listen-client-urls", f"http://{client.listen}"),
             *("--advertise-client-urls", f"http://{client.public}"),
             *("--initial-cluster", cluster, "--initial-cluster-state", "new"),
+            *("--quota-backend-bytes", str(_QUOTA)),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=log,
             stderr=log,
         )
 
 
+class _Store(GrpcConnection):
+    """etcd's calls. Replies are checked as bytes, because decoding them would slow the client."""
+
+    def put(self, key: str, value: bytes) -> asyncio.Future[bytes]:
+        return self.call("/etcdserverpb.KV/Put", [_pair(key, value)])
+
+    async def has(self, key: str, value: bytes) -> bool:
+        reply = await self.call("/etcdserverpb.KV/Range", [encode_field(1, key.encode())])
+        return reply.endswith(value + _COUNT_OF_ONE)
+
+    async def has_range(self, start: str, end: str, last: bytes) -> bool:
+        reply = await self.call("/etcdserverpb.KV/Range", [_pair(start, end.encode())])
+        return reply.endswith(last + _COUNT_OF_RANGE) and len(reply) > RANGE_KEYS * len(last)
+
+    async def compare_and_swap(self, key: str, expected: bytes, value: bytes) -> bool:
+        condition = _TARGET_IS_VALUE + encode_field(3, key.encode()) + encode_field(7, expected)
+        request = encode_field(1, condition) + encode_field(2, encode_field(2, _pair(key, value)))
+        reply = await self.call("/etcdserverpb.KV/Txn", [request])
+        header_end = 2 + int.from_bytes(reply[1:2])
+        return reply.startswith(_SUCCEEDED, header_end)
+
+    async def subscribe(self, keys: Sequence[str], deliver: Callable[[bytes], None]) -> None:
+        confirmations = asyncio.Queue[bytes]()
+        receive: Callable[[bytes], None] = confirmations.put_nowait
+
+        def on_reply(reply: bytes) -> None:
+            receive(reply)
+
+        requests = [encode_field(1, encode_field(1, key.encode())) for key in keys]
+        self.call("/etcdserverpb.Watch/Watch", requests, on_reply)
+        for _ in keys:
+            await confirmations.get()
+        receive = deliver
+
+
+def _pair(key: str, second: bytes) -> bytes:
+    return encode_field(1, key.encode()) + encode_field(2, second)
+
+
 @asynccontextmanager
 async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
     """Connect to the first member. Its reads are linearizable by default."""
-    keys = [key.encode() for key in key_names()]
-    if workload.operation == "put":
-        method, requests = "Put", list(map(GrpcConnection.request, keys, workload.values()))
-    else:
-        method, requests = "Range", list(map(GrpcConnection.request, keys))
     host, port = target.addresses[0].split(":")
-    count = -(-workload.outstanding // _STREAMS)
-    create = partial(GrpcConnection, f"/etcdserverpb.KV/{method}", done)
-    connections: list[GrpcConnection] = []
+    stores: list[_Store] = []
     loop = asyncio.get_running_loop()
     with ExitStack() as stack:
-        for _ in range(count):
-            transport, connection = await loop.create_connection(create, host, int(port))
-            connections.append(connection)
+        for _ in range(max(workload.connections, -(-workload.outstanding // _STREAMS))):
+            transport, store = await loop.create_connection(_Store, host, int(port))
+            stores.append(store)
             stack.callback(transport.abort)
-        yield lambda number: connections[number % count].call(requests[number % KEYS])
+        async with callers(stores, workload, done) as send:
+            yield send

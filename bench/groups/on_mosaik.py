@@ -86,9 +86,8 @@ class Mosaik:
 class MosaikFront(Mosaik):
     """The same nodes, called through etcd's protocol by the client that measures etcd."""
 
-    def __init__(self, storage: str) -> None:
-        super().__init__(storage)
-        self.name += ", over gRPC"
+    def __init__(self, storage: str, *, wrapper: Sequence[str] = ()) -> None:
+        super().__init__(storage, wrapper=wrapper)
 
     def _configure(self, routes: Sequence[Route]) -> None:
         super()._configure(routes)

@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Literal, NamedTuple, Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
 from bench.load import KEYS
 
-__all__ = ["Done", "Route", "Send", "System", "Target", "Workload"]
+__all__ = ["RANGE_KEYS", "WATCHED_KEYS", "Done", "Route", "Send", "System", "Target", "Workload"]
+
+#: The keys that a ``range`` reads, and those that each connection of a ``watch`` follows.
+RANGE_KEYS: Final = 1000
+WATCHED_KEYS: Final = 20
 
 #: Starts the operation with this number.
 Send = Callable[[int], None]
@@ -22,18 +26,28 @@ Done = Callable[[float, bool], None]
 class Workload(msgspec.Struct, frozen=True):
     """One operation, with a fixed number in flight and values of a size in bytes.
 
-    A ``get`` is linearizable. Only mosaik has the other three: ``call`` is a put to a typed `Machine`,
-    ``handle`` one through `KV`, and ``lock`` acquires and releases one lock.
+    Reads are linearizable. With mosaik, ``put`` and ``get`` are futures of the `Client` itself, ``call``
+    is a put to a typed `Machine`, and ``lock`` acquires and releases one lock. The others go through
+    `KV` to a store that holds all ``keys``, and may use several connections. See `bench.groups.callers`.
     """
 
-    operation: Literal["put", "get", "call", "handle", "lock"]
+    operation: Literal[
+        "put", "get", "call", "lock", "write", "read", "mix", "swap", "range", "watch"
+    ]
     outstanding: int
     value_size: int = 112
+    connections: int = 1
+    keys: int = KEYS
+
+    @property
+    def weight(self) -> int:
+        """What an operation counts for in rates and CPU times: a ``watch`` counts each of its events."""
+        return self.connections * WATCHED_KEYS if self.operation == "watch" else 1
 
     def values(self) -> list[bytes]:
         """Return a random value for each key. They are the same for every system."""
         generator = Random(0)
-        return [generator.randbytes(self.value_size) for _ in range(KEYS)]
+        return [generator.randbytes(self.value_size) for _ in range(self.keys)]
 
 
 class Route(NamedTuple):

@@ -1,21 +1,23 @@
-"""Formats a comparison as Markdown, with one table per workload."""
+"""Formats the comparisons of systems as Markdown."""
 
 from __future__ import annotations
 
 from collections import Counter
 from itertools import groupby
-from statistics import median
+from statistics import geometric_mean, median
 
 from bench.groups.compare import Comparison, Result
+from bench.groups.rows import ROWS
 from bench.groups.system import Workload
+from bench.groups.turns import Turns
 
-__all__ = ["describe", "tables"]
+__all__ = ["describe", "tables", "turn_tables"]
 
 _OPERATIONS = {
     "put": "Puts",
     "get": "Linearizable reads",
     "call": "Puts to a typed `Machine`",
-    "handle": "Puts through `KV`",
+    "write": "Puts through `KV`",
     "lock": "Acquisitions of one lock",
 }
 _HEAD = (
@@ -54,6 +56,41 @@ def tables(comparison: Comparison) -> str:
     ]
     if failures:
         parts += ["**Failed measurements**, which the medians leave out", "\n".join(failures)]
+    return "\n\n".join(parts)
+
+
+def turn_tables(turns: Turns) -> str:
+    """Return a table of this tree's ratios, one of every system's figures, and what went wrong."""
+    rivals = {role: row.results[role].system for row in turns.rows.values() for role in row.ratios}
+    ratios = [
+        "| row | workload | per second |"
+        + "".join(f" of {it} (range) |" for it in rivals.values()),
+        "|---|---|--:|" + "--:|" * len(rivals),
+    ]
+    figures = [
+        "| row | system | per second | p50 ms | p99 ms | members' CPU µs | client's CPU µs | member MiB |",
+        "|---|---|--:|--:|--:|--:|--:|--:|",
+    ]
+    for name, row in turns.rows.items():
+        cells = [f"`{name}`", ROWS[name].title, f"{row.results['mosaik'].rate:,.0f}"]
+        cells += (
+            f"{it.median:.2f} ({it.lowest:.2f}-{it.highest:.2f})" for it in row.ratios.values()
+        )
+        ratios.append(f"| {' | '.join(cells)} |")
+        figures += (
+            f"| `{name}` | {it.system} | {it.rate:,.0f} | {it.p50_ms:.2f} | {it.p99_ms:.2f} "
+            f"| {it.members_cpu_us:,.1f} | {it.client_cpu_us:,.1f} | {it.resident_mib:,.0f} |"
+            for it in row.results.values()
+        )
+    parts = ["\n".join(ratios), "\n".join(figures)]
+    if of_etcd := [row.ratios["etcd"].median for row in turns.against_etcd().values()]:
+        parts.insert(
+            1,
+            f"With a local log, mosaik is ahead of etcd in {sum(it > 1 for it in of_etcd)} of "
+            f"{len(of_etcd)} rows. The geometric mean of its ratios is {geometric_mean(of_etcd):.2f}.",
+        )
+    parts += (f"{name}: not run: {reason}." for name, reason in turns.not_run.items())
+    parts += (f"Failed: `{failure}`" for failure in turns.failures)
     return "\n\n".join(parts)
 
 
