@@ -151,10 +151,10 @@ def _mixed_code(number: int) -> Mapping[str, int]:
     return {name: int(count) for name, count in json.loads(done.stdout).items()}
 
 
-def _clients(check: str) -> Callable[[int], Mapping[str, int]]:
+def _clients(check: str, faults: int = 50) -> Callable[[int], Mapping[str, int]]:
     def run(number: int) -> Mapping[str, int]:
         command = [sys.executable, "-m", "tests.processes.support.clients", check]
-        command += ["--faults", "50", "--seed", str(number)]
+        command += ["--faults", str(faults), "--seed", str(number)]
         done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
         return {name: int(count) for name, count in json.loads(done.stdout).items()}
 
@@ -229,6 +229,9 @@ PARTS: Final[Mapping[str, SoakPart]] = {
             ("fencing", "300 faults of lock holders, leaders and clocks, checking exclusion"),
         )
     },
+    "clients-watchers": SoakPart(
+        "25 kills, checking that no watcher misses or repeats an event", 1, _clients("watchers", 25)
+    ),
     "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
     "mixed-code": SoakPart(
         "ten minutes of faults while each member runs other code", 1, _mixed_code

@@ -20,11 +20,11 @@ from tests.endurance.usage import trends
 from tests.processes.support.kills import storage_of
 
 
-async def _run(directory: Path, storage: str, minutes: float, seed: int) -> None:
+async def _run(directory: Path, storage: str, options: argparse.Namespace) -> None:
     cluster = make_cluster(directory, storage)
     try:
         await cluster.start()
-        run = Run(cluster, 60 * minutes, seed)
+        run = Run(cluster, 60 * options.minutes, options.seed, large_values=options.large_values)
         async with asyncio.TaskGroup() as tasks:
             guard = tasks.create_task(fail_on_unhandled_error())
             counts = await run.run()
@@ -49,11 +49,12 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--backend", default="sqlite")
+    parser.add_argument("--large-values", action="store_true", help="add values of up to 1 MiB")
     options = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="mosaik-endurance-"))
     try:
         with storage_of(options.backend) as storage:
-            asyncio.run(_run(directory, storage, options.minutes, options.seed))
+            asyncio.run(_run(directory, storage, options))
     except BaseException:  # including Ctrl-C: keep the files for inspection
         print(f"the stores and logs are in {directory}", file=sys.stderr)
         raise

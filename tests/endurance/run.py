@@ -62,10 +62,13 @@ class Run:
         samples: Each member's usage at the end of each round after the warm-up.
     """
 
-    def __init__(self, cluster: Cluster, seconds: float, seed: int) -> None:
+    def __init__(
+        self, cluster: Cluster, seconds: float, seed: int, *, large_values: bool = False
+    ) -> None:
         self.samples: Final[dict[str, list[Usage]]] = {node.name: [] for node in cluster}
         self._cluster: Final = cluster
         self._seconds: Final = seconds
+        self._has_large_values: Final = large_values
         self._started: Final = time.monotonic()
         self._rng: Final = random.Random(seed)
         self._workload: Final = Workload(len(cluster.nodes), seed)
@@ -108,6 +111,8 @@ class Run:
     async def _round(self, disturb: Callable[[], Awaitable[str]]) -> None:
         # A lock that is never granted has no timeout of its own.
         async with asyncio.timeout(_ROUND_TIMEOUT), self._workload.load():
+            if self._has_large_values:
+                await self._workload.check_large_values()
             await asyncio.sleep(self._rng.uniform(1, 3))
             what = await disturb()
             await self._wait_for_recovery()

@@ -39,6 +39,8 @@ __all__ = ["TIMEOUT", "Mirror", "Site", "Workload", "connect", "until"]
 TIMEOUT: Final = 90.0
 _KEYS_PER_WINDOW: Final = 6
 _LOCK_TTL: Final = 3.0
+#: The sizes in bytes. Those of one round leave room in the store's history for the other events.
+_LARGE_VALUES: Final = (64 << 10, 320 << 10, 1 << 20)
 _FENCE: Final = "data/fence"
 _END_OF_ROUND: Final = "data/end-of-round"
 #: The counts that must rise after every fault. Some calls may fail, so no error shows that they stall.
@@ -245,6 +247,20 @@ class Workload:
         self.counts["failed commands"] += 1
         applied = await ledger.execute(Ledger.add())
         self._totals.append(applied.result)
+
+    async def check_large_values(self) -> None:
+        """Replace a few large values, and read them at every site."""
+        for limit in _LARGE_VALUES:
+            # Blocks of equal size would fit each other's holes, and never fragment a heap.
+            key, value = (
+                f"large/{limit}",
+                self._rng.randbytes(limit - self._rng.randrange(limit // 16)),
+            )
+            await KV(self._rng.choice(self.sites).keys).put(key, value)
+            for site in self.sites:
+                item = await KV(site.keys).get(key)
+                assert (item and item.value) == value, f"{key} has changed"
+            self.counts["large values"] += 1
 
     async def check_window(self) -> None:
         """Check the oldest window through every member and every watch, and delete it."""

@@ -26,7 +26,7 @@ from mosaik.machines import Counter
 from mosaik.machines.key_value import Delete, Get, Put, Transaction
 from mosaik.testing import Cluster, Recorder
 from mosaik.testing.linearizability import assert_linearizable
-from tests.processes.support import fencing, key_value, suspension
+from tests.processes.support import fencing, key_value, suspension, watchers
 from tests.processes.support.kills import FAST, FREQUENT_SNAPSHOTS
 from tests.processes.support.leader_faults import LEADER_FAULTS, failed_leader
 from tests.testing.linearizability.key_value_model import KeyValueModel
@@ -170,7 +170,12 @@ async def history(faults: int, seed: int, directory: Path) -> dict[str, int]:
 
 def main() -> None:
     """Run one check and print its counters."""
-    checks = {"counter": counter, "history": history, "fencing": fencing.run}
+    checks = {
+        "counter": counter,
+        "history": history,
+        "fencing": fencing.run,
+        "watchers": watchers.run,
+    }
     parser = argparse.ArgumentParser(prog="python -m tests.processes.support.clients")
     parser.add_argument("check", choices=checks)
     parser.add_argument("--faults", type=int, default=50)

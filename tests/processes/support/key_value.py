@@ -1,4 +1,4 @@
-"""The `KeyValue` machines of the checks in `clients` and `fencing`."""
+"""The `KeyValue` machines of the checks in `clients`, `fencing` and `watchers`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 from mosaik.machines import KeyValue
 
-__all__ = ["CLOCK_JUMPS", "JUMPED", "small", "with_jumping_clock"]
+__all__ = ["CLOCK_JUMPS", "JUMPED", "small", "with_jumping_clock", "with_long_history"]
 
 #: The seconds by which each signal moves the wall clock.
 CLOCK_JUMPS: Final = {signal.SIGUSR1: 3600, signal.SIGUSR2: -3600}
@@ -20,6 +20,11 @@ JUMPED: Final = b"the wall clock has jumped\n"
 def small() -> KeyValue:
     """Return a machine that keeps few events. An instrumented node hashes them after each command."""
     return KeyValue(history_events=16)
+
+
+def with_long_history() -> KeyValue:
+    """Return a machine that keeps the events which a watcher leaves unread during a restart."""
+    return KeyValue(history_bytes=32 << 20)
 
 
 def with_jumping_clock() -> KeyValue:
