@@ -23,9 +23,7 @@ __all__ = ["Etcd", "connect"]
 _STREAMS: Final = 64
 #: Nothing compacts etcd's history here, so large values would exceed its default quota.
 _QUOTA: Final = 8 << 30
-# Encoded fields: `RangeResponse.count`, `Compare.target` and `TxnResponse.succeeded`.
-_COUNT_OF_ONE: Final = b"\x20\x01"
-_COUNT_OF_RANGE: Final = bytes([0x20, 0x80 | RANGE_KEYS & 0x7F, RANGE_KEYS >> 7])
+# Encoded fields: `Compare.target` and `TxnResponse.succeeded`.
 _TARGET_IS_VALUE: Final = b"\x10\x03"
 _SUCCEEDED: Final = b"\x10\x01"
 
@@ -113,11 +111,11 @@ class _Store(GrpcConnection):
 
     async def has(self, key: str, value: bytes) -> bool:
         reply = await self.call("/etcdserverpb.KV/Range", [encode_field(1, key.encode())])
-        return reply.endswith(value + _COUNT_OF_ONE)
+        return value in reply
 
     async def has_range(self, start: str, end: str, last: bytes) -> bool:
         reply = await self.call("/etcdserverpb.KV/Range", [_pair(start, end.encode())])
-        return reply.endswith(last + _COUNT_OF_RANGE) and len(reply) > RANGE_KEYS * len(last)
+        return last in reply[-2 * len(last) :] and len(reply) > RANGE_KEYS * len(last)
 
     async def compare_and_swap(self, key: str, expected: bytes, value: bytes) -> bool:
         condition = _TARGET_IS_VALUE + encode_field(3, key.encode()) + encode_field(7, expected)
