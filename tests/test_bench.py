@@ -29,6 +29,7 @@ def test_report_of_tables_converts_numbers_and_keeps_text() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 async def test_grpc_client_writes_distinct_keys_and_reports_refused_call(tmp_path: Path) -> None:
     etcd, workload = Etcd(), Workload("put", 100, 4096)
     outcomes = asyncio.Queue[bool]()
@@ -62,6 +63,7 @@ async def test_grpc_client_writes_distinct_keys_and_reports_refused_call(tmp_pat
         await etcd.stop()
 
 
+@pytest.mark.real_time
 async def test_callers_in_closed_loop_stay_on_their_connections() -> None:
     async def slowly(*_: object) -> bool:
         return await asyncio.sleep(0.05, result=False)
