@@ -45,10 +45,16 @@ async def main():
 run._TRIM_INTERVAL = 0.01
 run.run_async(main())
 """
-_TLS_BUFFERS = """
-blocks, is_returned = allocate(200, 256 * 1024)
+_LARGE_BLOCKS = """
+blocks, is_returned = allocate(20, 4 << 20)
 blocks = blocks[9::10]
 print(is_returned())
+"""
+_MESSAGES = """
+blocks, _ = allocate(4, 1 << 20)
+before = resident_pages()
+blocks.clear()
+print(before - resident_pages() > (1 << 20) // mmap.PAGESIZE)
 """
 _THREAD = """
 def work():
@@ -73,7 +79,12 @@ def test_free_pages_in_the_middle_of_the_heap_are_returned() -> None:
 
 @pytest.mark.slow
 def test_large_block_is_returned_as_soon_as_it_is_freed() -> None:
-    assert returns_memory(_TLS_BUFFERS)
+    assert returns_memory(_LARGE_BLOCKS)
+
+
+@pytest.mark.slow
+def test_pages_of_freed_messages_are_kept_for_the_next_ones() -> None:
+    assert not returns_memory(_MESSAGES)
 
 
 @pytest.mark.slow
@@ -83,5 +94,5 @@ def test_free_pages_at_the_end_of_a_threads_heap_are_returned() -> None:
 
 @pytest.mark.slow
 def test_threshold_from_the_environment_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "1000000")
-    assert not returns_memory(_TLS_BUFFERS)
+    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "10000000")
+    assert not returns_memory(_LARGE_BLOCKS)
