@@ -41,6 +41,7 @@ from mosaik._util.file_lock import EngineLock
 from mosaik._util.fs import rewrite_and_sync, sync_directory
 from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
+from mosaik.storage.backends.sql.appends import ROWS_PER_INSERT, appended_rows
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change, Layout, Location
@@ -72,8 +73,6 @@ _WAL_CORRUPT: Final = (
 )
 #: The largest index that fits into SQLite's signed integers.
 _MAX_INDEX: Final = (1 << 63) - 1
-#: This stays below the limit of 999 parameters that older versions of SQLite have.
-_ROWS_PER_INSERT: Final = 256
 
 #: The newest of `schema.REVISIONS`, and the statements that create it.
 _REVISION: Final = "0003"
@@ -267,7 +266,7 @@ class SqliteEngine:
         if is_tight or self._is_limited:
             self._limit_growth(is_tight and added > 0)
         self._wal_bytes += size
-        rows = _only_rows(changes)
+        rows = appended_rows(changes)
         if not rows:
             cursor.execute("BEGIN IMMEDIATE")
         try:
@@ -379,22 +378,11 @@ def _is_full(error: sqlite3.Error) -> bool:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_FULL
 
 
-def _only_rows(changes: Sequence[Change]) -> list[tuple[object, ...]]:
-    """Return the rows of changes that only store segments, if one statement can insert them."""
-    rows: list[tuple[object, ...]] = []
-    for change in changes:
-        if change != Change(log=change.log, segments=change.segments):
-            return []
-        for first, blob in change.segments:
-            rows.append((change.log, first, blob))
-    return rows if len(rows) <= _ROWS_PER_INSERT else []
-
-
 def _insert(cursor: sqlite3.Cursor, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
     """Insert many rows with few statements, each of which must regain the GIL."""
     placeholders = f"({','.join('?' * len(rows[0]))})"
-    for start in range(0, len(rows), _ROWS_PER_INSERT):
-        chunk = rows[start : start + _ROWS_PER_INSERT]
+    for start in range(0, len(rows), ROWS_PER_INSERT):
+        chunk = rows[start : start + ROWS_PER_INSERT]
         cursor.execute(statement + ",".join([placeholders] * len(chunk)), [*chain(*chunk)])
 
 

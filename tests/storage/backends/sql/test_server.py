@@ -241,6 +241,7 @@ def test_full_disk_is_retryable_unless_the_session_is_lost(
         raise DBAPIError("INSERT", None, DiskFull(1021, "Disk full"), connection_invalidated=gone)
 
     with monkeypatch.context() as patch:
+        patch.setattr(PostgresDialect, "fenced_upsert", MariaDBDialect.fenced_upsert)
         patch.setattr(ServerEngine, "_apply", full)
         with pytest.raises(StoragePoisoned if gone else StorageFull):
             log.append(entries(1, log.last_id))
