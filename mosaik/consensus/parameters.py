@@ -55,7 +55,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     confirm_delay: float = 0.0
     window: int = 64
     message_bytes: int = 256 * 1024
-    write_bytes: int = 256 * 1024
+    write_bytes: int = 1024 * 1024
     tail_entries: int = 16_384
     tail_bytes: int = 16 * 1024 * 1024
 

@@ -32,10 +32,12 @@ from mosaik.machines.state_machine import Hasher, internals_of
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.format import BLOCK_SIZE
 
 _VERSION: Final = 3
-#: The bytes of chunks, or the number of them, that pass between a thread and the loop at once.
+#: The bytes in a chunk of sessions, and those that pass to a restoring thread at once.
 _BATCH_BYTES: Final = 256 * 1024
+#: The most chunks that pass from the encoding thread to the loop at once.
 _BATCH_CHUNKS: Final = 1024
 #: A snapshot up to this size is read before `restore` is called. A larger one is streamed to it.
 _READ_AHEAD: Final = 4 * 1024 * 1024
@@ -102,7 +104,7 @@ class Capture:
 
     def _next_batch(self, chunks: Iterator[bytes]) -> list[bytes]:
         batch: list[bytes] = []
-        limit = self.size + _BATCH_BYTES
+        limit = self.size + BLOCK_SIZE  # Less would only wait for the rest of its block.
         with _translate(self._error):
             for chunk in islice(chunks, _BATCH_CHUNKS):
                 batch.append(chunk)
