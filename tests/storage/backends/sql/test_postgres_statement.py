@@ -18,7 +18,6 @@ pytest.importorskip("sqlalchemy")
 pytest.importorskip("psycopg")
 
 import psycopg
-from sqlalchemy import event
 
 from mosaik.storage.backends.sql.postgres import PostgresDialect, PostgresOptions
 from mosaik.storage.backends.sql.server import ServerEngine
@@ -92,17 +91,12 @@ def wait_until_blocked(server: ServerUnderTest, call: Future[Any], *, by: int) -
     return int(blocked[0][0])
 
 
-def test_append_takes_one_statement(engine: ServerEngine) -> None:
-    sent: list[object] = []
-
-    def record(*arguments: object) -> None:
-        sent.append(arguments)
-
-    event.listen(engine._connection, "before_cursor_execute", record)
-    with engine._in_use:  # This holds back the pings.
-        sent.clear()
-        engine.commit([*APPEND, Change(log=OTHER_LOG, segments=[(1, b"a"), (2, b"b")])])
-        assert len(sent) == 1
+def test_append_needs_no_explicit_transaction(
+    engine: ServerEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(ServerEngine, "_transaction")
+    engine.commit([*APPEND, Change(log=OTHER_LOG, segments=[(1, b"a"), (2, b"b")])])
+    assert stored(engine) == APPEND[0].segments
 
 
 def test_statement_and_transaction_store_the_same(

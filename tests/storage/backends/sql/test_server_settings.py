@@ -130,7 +130,9 @@ def test_unresponsive_server_times_out_and_poisons_the_store(
     store.close()
     # The server needs time to notice that the old session has ended.
     store = open_storage(url.replace("lock_timeout=1s", "lock_timeout=20s"), peer=PEER)
-    assert store.log(identity(peer=PEER)).last().index == 3
+    # The outcome was unknown. PostgreSQL may have received the whole commit, but MariaDB only BEGIN.
+    possible = {3, 4} if own.kind.name == "postgres" else {3}
+    assert store.log(identity(peer=PEER)).last().index in possible
     store.close()
 
 
