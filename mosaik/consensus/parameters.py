@@ -31,6 +31,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         confirm_delay: How long the leader waits for the fastest quorum to confirm a read, before it
             asks all members. With 0, it asks all at once.
         window: The maximum number of unacknowledged AppendEntries messages per follower.
+        window_bytes: The unacknowledged bytes of entries at which a follower is sent no more.
         message_bytes: The maximum bytes of entries in one AppendEntries, unless a single entry is
             larger.
         write_bytes: The maximum bytes of entries in one write, unless a single entry is larger.
@@ -54,6 +55,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     commit_delay: float = 0.0
     confirm_delay: float = 0.0
     window: int = 64
+    window_bytes: int = 16 * 1024 * 1024
     message_bytes: int = 256 * 1024
     write_bytes: int = 1024 * 1024
     tail_entries: int = 16_384

@@ -233,8 +233,8 @@ def _is_window_full(core: Core, progress: Progress) -> bool:
     Without the byte limit, large entries would overflow the bond's send queue. The bond would be closed, and
     all of them would be sent again.
     """
-    window, size = core.parameters.window, core.parameters.message_bytes
-    return len(progress.inflights) >= window or progress.inflight_bytes >= window * size
+    window, size = core.parameters.window, core.parameters.window_bytes
+    return len(progress.inflights) >= window or progress.inflight_bytes >= size
 
 
 def _send_append(

@@ -114,6 +114,7 @@ class Scenario:
             commit_delay=self.delay,
             confirm_delay=self.delay,
             window=self.window,
+            window_bytes=self.window * self.message_bytes,
             message_bytes=self.message_bytes,
             write_bytes=self.write_bytes,
             tail_entries=self.tail_entries,

@@ -42,7 +42,7 @@ __all__ = ["World"]
 #: A value of `bootstrap_expect` that is never reached, and so disables bootstrap.
 _NEVER_BOOTSTRAP: Final = 100
 #: Limits at which only a few entries fit into one message or write.
-_SMALL_BATCHES: Final = {"message_bytes": 300, "write_bytes": 300, "window": 3}
+_SMALL_BATCHES: Final = {"message_bytes": 300, "write_bytes": 300, "window": 3, "window_bytes": 900}
 
 
 class World(RunContext):

@@ -174,7 +174,7 @@ def window_limits_bytes_in_flight() -> None:
     transcript = group(1, 2)
     do(transcript, "submit 1 a", "run 1")
     leader = core_of(transcript, 1)
-    window = leader.parameters.window * leader.parameters.message_bytes
+    window = leader.parameters.window_bytes
     long = "x" * (window // 4)
     do(transcript, *[f"submit 1 {long}"] * 8)
     assert len(entries_in_flight(transcript, 2)) == 4
