@@ -16,7 +16,7 @@ offset  size  field
 ```
 
 All integers are big-endian. The headers of commands that are sent together differ only in their last
-byte, so replicas handle them as one group and parse only the first.
+byte, so replicas handle them as one `SessionRun` and parse only the first.
 
 Operation 5 belongs to no session. Its numbers are 0, and an encoded `Access` follows them.
 
@@ -31,11 +31,13 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from mosaik.errors import CodecError
 
@@ -49,6 +51,7 @@ FINGERPRINT_SIZE: Final = 8
 _HEAD: Final = struct.Struct(">BBQQQQ")
 _SIZE: Final = _HEAD.size
 _KEYED_SIZE: Final = _SIZE + KEY_SIZE + FINGERPRINT_SIZE
+_MARK: Final = bytes((SESSION_MARK,))
 _STAMP: Final = bytes((SESSION_MARK, 6))
 _EFFECTS: Final = bytes((SESSION_MARK, 7))
 #: The bytes that precede the effects.
@@ -97,6 +100,15 @@ class SessionHeader(NamedTuple):
             return f"closes session {self.session}"
         sender = f" of {self.caller!r}" if self.caller else ""
         return f"session {self.session}{sender}, number {self.sequence}"
+
+
+class SessionRun(Struct, gc=False):
+    """``count`` commands of one session, numbered from ``sequence`` on, with otherwise equal headers."""
+
+    session: int
+    first_unanswered: int
+    sequence: int
+    count: int
 
 
 class SessionId(NamedTuple):
@@ -172,7 +184,8 @@ def require_no_effects(payload: bytes) -> None:
 
 def has_reserved(payloads: Sequence[bytes]) -> bool:
     """Return True if only a member may build one of these payloads, such as one with a stamp."""
-    return any(map(has_session, {*map(_operation, payloads)} - _FROM_CLIENTS))
+    others = {*map(_operation, payloads)} - _FROM_CLIENTS
+    return bool(others) and any(map(has_session, others))
 
 
 def caller_of(payload: bytes) -> str:
@@ -217,9 +230,9 @@ def command_of(payload: bytes) -> bytes | None:
     return command if header is None or header.op is SessionOp.COMMAND else None
 
 
-_operation, _prefix = itemgetter(slice(2)), itemgetter(slice(_SIZE - 1))
+_operation = itemgetter(slice(2))
 _first_byte = itemgetter(0)
-_last_byte, _command = itemgetter(_SIZE - 1), itemgetter(slice(_SIZE, None))
+_command = itemgetter(slice(_SIZE, None))
 
 
 def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
@@ -233,48 +246,39 @@ def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
     return [each for each in commands if each is not None]
 
 
-def group_by_session(payloads: Sequence[bytes]) -> list[tuple[bool, int]]:
-    """Divide payloads into groups, and return whether each has a session header, and its length.
-
-    With a header, a group is one payload, or commands of one session that have consecutive sequence
-    numbers, equal headers otherwise, and no keys. The payloads of a group have equal stamps.
-    """
-    if len(payloads) == 1 and payloads[0][:2] != _STAMP:
-        return [(has_session(payloads[0]), 1)]
-    if SESSION_MARK not in map(_first_byte, filter(None, payloads)):
-        return [(False, len(payloads))]
-    groups: list[tuple[bool, int]] = []
-    # `_prefix` is faster, but splits commands without a header into more groups than necessary.
-    key = _prefix if has_session(payloads[0]) and has_session(payloads[-1]) else _session_prefix
-    for prefix, group in groupby(payloads, key):
-        same, is_session = list(group), has_session(prefix)
-        if prefix[:2] == _STAMP and len(prefix) > 2:
-            for _, stamped in groupby(same, stamp_of):
-                groups += group_by_session(without_stamps(list(stamped)))
-        elif not is_session or _are_consecutive(same):
-            groups.append((is_session, len(same)))
-        else:
-            groups += [(True, 1)] * len(same)
-    return groups
+def count_without_session(payloads: Sequence[bytes], stamp: bytes) -> int:
+    """Return how many of the first payloads have this stamp, which may be empty, and no session header."""
+    if SESSION_MARK in map(_first_byte, filter(None, payloads)):
+        for count, payload in enumerate(payloads):
+            if not payload.startswith(stamp) or payload.startswith(_MARK, len(stamp)):
+                return count
+    return len(payloads)
 
 
-def without_stamps(payloads: Sequence[bytes]) -> list[bytes]:
-    """Remove the stamps from payloads that all have the same one."""
-    return list(map(itemgetter(slice(len(stamp_of(payloads[0])), None)), payloads))
+def session_runs(payloads: Sequence[bytes], stamp: bytes) -> Iterator[SessionRun]:
+    """Yield the runs of the first payloads that have this stamp, and a session's command without a key."""
+    start, size = stamp + _COMMAND_PREFIX, len(stamp) + _SIZE
+    for prefix, group in groupby(payloads, itemgetter(slice(size - 1))):
+        if not prefix.startswith(start):
+            return
+        same = [*group]
+        count = len(same) if len(same) > 1 and _count_up(same, size - 1) else 1
+        for first in same[::count]:
+            if len(first) < size:  # `unwrap` reports it.
+                return
+            _, _, session, _, first_unanswered, sequence = _HEAD.unpack_from(first, len(stamp))
+            yield SessionRun(session, first_unanswered, sequence, count)
 
 
-def _session_prefix(payload: bytes) -> bytes:
-    return payload[: _SIZE - 1] if payload and payload[0] == SESSION_MARK else b""
-
-
-def _are_consecutive(payloads: Sequence[bytes]) -> bool:
+def _count_up(payloads: Sequence[bytes], offset: int) -> bool:
+    """Return True if the payloads have consecutive numbers in their byte at ``offset``."""
     try:
-        numbers = bytes(map(_last_byte, payloads))
-    except IndexError:  # `unwrap` reports the short header.
+        return bytes(map(itemgetter(offset), payloads)) in _ALL_BYTES
+    except IndexError:
         return False
-    return payloads[0].startswith(_COMMAND_PREFIX) and numbers in _ALL_BYTES
 
 
-def commands_in_group(payloads: Sequence[bytes]) -> list[bytes]:
-    """Return the encoded commands of a group of `group_by_session` that has no key."""
-    return list(map(_command, without_stamps(payloads) if stamp_of(payloads[0]) else payloads))
+def commands_in_runs(payloads: Sequence[bytes], stamp: bytes) -> list[bytes]:
+    """Return the encoded commands in the payloads of `session_runs`."""
+    start = len(stamp) + _SIZE
+    return [each[start:] for each in payloads]

@@ -312,12 +312,10 @@ def batch_completes_with_its_first_command(patch: pytest.MonkeyPatch) -> None:
 def cached_result_is_dropped_at_once(patch: pytest.MonkeyPatch) -> None:
     """The table records that a command was applied, but not its result."""
 
-    def record(table: SessionTable, *arguments: Any) -> None:
-        *where, results, _ = arguments
-        original(table, *where, results, dict.fromkeys(range(len(results)), b""))
+    def to_cached(_: SessionTable, results: Sequence[Any], known: object) -> list[bytes]:
+        return [b""] * len(results)
 
-    original: Callable[..., None] = SessionTable.record
-    patch.setattr(SessionTable, "record", record)
+    patch.setattr(SessionTable, "_all_to_cached", to_cached)
 
 
 @bug(

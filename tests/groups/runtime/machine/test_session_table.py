@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from math import inf
 from typing import Any
 
 import pytest
@@ -25,7 +26,15 @@ from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.membership import KeyLimits
-from mosaik.primitives.session_header import SessionHeader, SessionId, SessionOp, unwrap, wrap
+from mosaik.primitives.session_header import (
+    SessionHeader,
+    SessionId,
+    SessionOp,
+    stamp,
+    unwrap,
+    wrap,
+)
+from tests.planting import edits, returns
 
 
 class Notes(Machine, name="notes"):
@@ -49,11 +58,11 @@ class Replica:
         self._executor = ReplayExecutor(self.machine, b"", MachineCode(self.machine), self.table)
         self.index = self.time_ms = 0
 
-    def apply(self, payloads: list[bytes], times_ms: list[int]) -> list[Any]:
+    def apply(self, payloads: list[bytes], times_ms: list[int], until: float = inf) -> list[Any]:
         results: list[Any] = []
         entries = Commands(self.index + 1, 1, payloads, [0] * len(payloads), times_ms)
         while len(results) < len(payloads):
-            results += self._executor.apply(entries.part(len(results), 256), 1, float("inf"))
+            results += self._executor.apply(entries.part(len(results), 256), 1, until)
         self.index += len(payloads)
         return results
 
@@ -194,6 +203,53 @@ def test_table_does_not_depend_on_how_entries_are_grouped(
     assert together.apply(payloads, times_ms) == results
     assert together.table.export() == singly.table.export()
     assert len(singly.machine.sizes) > 10
+
+
+def runs_agree_with_single_entries(seed: int) -> bool:
+    """Apply random chunks, in part with an expired slice, and compare with `admit` and `record` alone."""
+    rng, together, singly = random.Random(seed), Replica(), Replica()
+    sent, time_ms = dict.fromkeys(range(4), 250), 0
+    for _ in range(15):
+        payloads, times_ms = list[bytes](), list[int]()
+        for session in rng.choices(range(4), k=6):
+            count, start = rng.choice([1, 1, 3]), sent[session] + rng.choice([0] * 8 + [-1, 1])
+            commands = [encode(Notes.add(rng.randint(1, 200))) for _ in range(count)]
+            first = start - rng.choice([0, 0, 0, 0, 2, -1])
+            batch = SessionId(session, singly.table.epoch).wrap(first, start, commands)
+            caller = stamp("web" if session == 3 or rng.random() < 0.05 else "")
+            payloads += [caller + each for each in (batch if rng.random() < 0.9 else commands)]
+            sent[session] = start + count
+            time_ms += rng.choice([0, 1, SESSION_MS // 8])
+            times_ms += [time_ms] * count
+        with pytest.MonkeyPatch.context() as patch:
+            returns(SessionTable.take_expected, ((), 0)).plant(patch)
+            results = singly.apply(payloads, times_ms)
+        if together.apply(payloads, times_ms, rng.choice([0, inf])) != results:
+            return False
+        if together.table.export() != singly.table.export():
+            return False
+    return True
+
+
+def test_runs_across_sessions_agree_with_single_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session_table, "MAX_RESULT_BYTES", 600)
+    assert all(map(runs_agree_with_single_entries, range(12)))
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong"),
+    [
+        ("session.caller != caller", "False"),
+        ("expected.get(run.session, session.expected)", "session.expected"),
+        ("run.first_unanswered <= ", ""),
+        ("time_ms - SESSION_MS", "0"),
+    ],
+)
+def test_runs_disagree_without_a_condition(
+    monkeypatch: pytest.MonkeyPatch, right: str, wrong: str
+) -> None:
+    edits(SessionTable.take_expected, right, wrong).plant(monkeypatch)
+    assert not all(map(runs_agree_with_single_entries, range(12)))
 
 
 def test_table_is_not_ahead_of_the_applied_entries_after_a_duplicate(replica: Replica) -> None:

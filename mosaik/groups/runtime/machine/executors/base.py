@@ -15,12 +15,13 @@ from mosaik.machines.state_machine import ApplyContext
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import (
     SessionHeader,
+    SessionRun,
     caller_of,
-    commands_in_group,
-    group_by_session,
+    commands_in_runs,
+    count_without_session,
+    session_runs,
     stamp_of,
     unwrap,
-    without_stamps,
 )
 
 
@@ -36,61 +37,69 @@ class Executor(ABC):
         self._sessions = sessions
         #: The machine version in force for the current chunk.
         self._version = 1
-        #: The caller of the current group of entries, and the session header of its first entry.
+        #: The caller of the commands that are being applied, and their runs if they are in sessions.
         self._caller: str | None = None
-        self._header: SessionHeader | None = None
+        self._runs: list[SessionRun] = []
 
     def apply(self, chunk: Commands, version: int, until: float) -> list[Any]:
         """Apply a chunk. Raise `ApplyError` if the machine raises or a command cannot be decoded."""
         self._version = version
         results: list[Any] = []
-        for in_session, count in group_by_session(chunk.payloads):
-            entries, stop = chunk.part(len(results), count), len(results) + count
-            caller = caller_of(entries.payloads[0])
-            self._caller = caller or None
-            self._header = None
-            if in_session:
-                results += self._apply_in_session(entries, until)
-            elif not stamp_of(entries.payloads[0]):
-                results += self._apply_commands(entries, entries.payloads, until)
-            elif (refusal := self._sessions.access.refusal(caller)) is not None:
-                results += [refusal] * count
-            else:
-                results += self._apply_commands(entries, without_stamps(entries.payloads), until)
-            if len(results) < stop or self._must_yield(until):
-                break
-        return results
+        while True:
+            results += self._apply_next(chunk, len(results), until)
+            if len(results) == len(chunk.payloads) or self._must_yield(until):
+                return results
 
     def _must_yield(self, until: float) -> bool:
         return time.perf_counter() > until
 
-    def _apply_in_session(self, entries: Commands, until: float) -> list[Any]:
-        """Apply a group of `group_by_session`, but skip the entries that the session table decides."""
-        sessions, skipped = self._sessions, list[Any]()
-        for index, payload in enumerate(entries.payloads, entries.first):
-            try:
-                header, command = unwrap(payload)
-            except CodecError as error:
-                raise ApplyError(f"entry {index}: {error}", index=index) from error
-            assert header is not None
-            outcome = sessions.admit(header, index, entries.times_ms[len(skipped)])
-            if outcome is None:
-                break
-            skipped.append(outcome)
-            if time.perf_counter() > until:
-                return skipped
-        else:
-            return skipped
-        if skipped:  # Go on, because admitting the next entry has already changed the table.
-            entries = entries.part(len(skipped), len(entries.payloads))
-        commands = commands_in_group(entries.payloads) if len(entries.payloads) > 1 else [command]
-        self._header = header
+    def _apply_next(self, chunk: Commands, start: int, until: float) -> list[Any]:
+        """Apply the entries from position ``start`` on that can share a call of `_apply_commands`."""
+        payloads = chunk.payloads[start:]
+        stamp = stamp_of(payloads[0])
+        caller = caller_of(stamp) if stamp else ""
+        self._caller = caller or None
+        runs = session_runs(payloads, stamp)
+        self._runs, count = self._sessions.take_expected(runs, caller, chunk.times_ms[-1])
+        if count:
+            return self._apply_runs(chunk.part(start, count), stamp, until)
+        count = count_without_session(payloads, stamp)
+        if not count:
+            return self._apply_single(chunk.part(start, 1), until)
+        entries = chunk.part(start, count)
+        if not stamp:
+            return self._apply_commands(entries, entries.payloads, until)
+        if (refusal := self._sessions.access.refusal(caller)) is not None:
+            return [refusal] * count
+        commands = [each[len(stamp) :] for each in entries.payloads]
+        return self._apply_commands(entries, commands, until)
+
+    def _apply_runs(self, entries: Commands, stamp: bytes, until: float) -> list[Any]:
+        """Apply commands that their sessions expect."""
         encoded: dict[int, bytes] = {}
+        commands = commands_in_runs(entries.payloads, stamp)
         results = self._apply_commands(entries, commands, until, encoded)
+        if isinstance(results[0], VersionNotInForce):  # That uses the session, but no number.
+            header, _ = _unwrap_first(entries)
+            self._sessions.admit(header, entries.first, entries.times_ms[0])
+        else:
+            self._sessions.record_runs(
+                self._runs, entries.first, entries.times_ms, results, encoded
+            )
+        return results
+
+    def _apply_single(self, entry: Commands, until: float) -> list[Any]:
+        """Apply any other entry with a session header, unless the session table decides its outcome."""
+        header, command = _unwrap_first(entry)
+        outcome = self._sessions.admit(header, entry.first, entry.times_ms[0])
+        if outcome is not None:
+            return [outcome]
+        self._runs = [SessionRun(header.session, header.first_unanswered, header.sequence, 1)]
+        encoded: dict[int, bytes] = {}
+        results = self._apply_commands(entry, [command], until, encoded)
         if not isinstance(results[0], VersionNotInForce):  # That uses up no sequence number or key.
-            time_ms = entries.times_ms[len(results) - 1]
-            sessions.record(header, index, time_ms, results, encoded)
-        return skipped + results
+            self._sessions.record(header, entry.first, entry.times_ms[0], results, encoded)
+        return results
 
     @abstractmethod
     def _apply_commands(
@@ -113,3 +122,12 @@ class Executor(ABC):
         group, rest = repeat(self._group), (repeat(self._version), repeat(self._caller))
         fields = zip(cursors, entries.times_ms, group, entries.checksums, *rest, strict=False)
         return map(new, repeat(ApplyContext), fields)
+
+
+def _unwrap_first(entries: Commands) -> tuple[SessionHeader, bytes]:
+    try:
+        header, command = unwrap(entries.payloads[0])
+    except CodecError as error:
+        raise ApplyError(f"entry {entries.first}: {error}", index=entries.first) from error
+    assert header is not None
+    return header, command

@@ -123,8 +123,11 @@ class Tip(Executor):
     ) -> list[Any]:
         results: list[Any] = []
         isolated = self._applier.isolation.run
+        numbers = (
+            (run.session, run.sequence + at) for run in self._runs for at in range(run.count)
+        )
         for command, context in zip(commands, self._contexts(entries), strict=True):
-            effects, logged, _ = isolated(self._run, command, context, len(results))
+            effects, logged, _ = isolated(self._run, command, context, next(numbers, None))
             self._effects[context.cursor.index] = logged
             self._size += len(logged)
             if effects.status is Status.TOO_NEW:
@@ -136,8 +139,8 @@ class Tip(Executor):
                 break
         return results
 
-    def _run(self, payload: bytes, context: ApplyContext, offset: int) -> Evaluated:
-        """Run the command at ``offset`` in the current group."""
+    def _run(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
+        """Run a command. ``number`` is its session and sequence number, or None."""
         started = time.perf_counter()
         try:
             command = self._decode(payload)
@@ -146,7 +149,7 @@ class Tip(Executor):
             return _without_changes(Status.FAILED, self._sessions.codec.encode(failure))
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
             return _without_changes(Status.TOO_NEW, str(refusal).encode())
-        identity = self._identity(command, offset)
+        identity = self._identity(command, number)
         if identity in self._slow:
             self._budget.exhaust()
         room = _ROOM - len(payload)
@@ -158,13 +161,12 @@ class Tip(Executor):
             self._on_failed(context.cursor.index, command, evaluated.error)
         return evaluated
 
-    def _identity(self, command: object, offset: int) -> Hashable:
+    def _identity(self, command: object, number: Hashable) -> Hashable:
         """Return what a retry has in common with this command, or None if nothing retries it."""
         if type(command) is FireTimer:
             timer = self._draft.timer(command.key)
             return timer and (timer.key, timer.due_ms)
-        header = self._header
-        return header and (header.session, header.sequence + offset)
+        return number
 
     def _remember_slow(self, identity: Hashable) -> None:
         self._slow[identity] = None
