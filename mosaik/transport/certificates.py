@@ -138,7 +138,7 @@ class RecordReader(ssl.SSLObject):
     """
 
     def read(self, len: int = 1024, buffer: Any = None) -> bytes:
-        return super().read(min(len, _MAX_RECORD), buffer)
+        return ssl.SSLObject.read(self, min(_MAX_RECORD, len), buffer)
 
 
 def _context(role: int, secret: SecretKey) -> ssl.SSLContext:

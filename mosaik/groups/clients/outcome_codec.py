@@ -63,15 +63,13 @@ class OutcomeCodec:
 
         A `CodecError` takes the place of one that cannot be decoded.
         """
-        if bytes in map(type, items):
-            decode = self._results.decode
-            items = [decode(each) if type(each) is bytes else each for each in items]
-            if UnavailableResult in map(type, items):
-                items = [
-                    CodecError(_UNDECODABLE) if type(it) is UnavailableResult else it
-                    for it in items
-                ]
-        return list(map(self._mark, items, requests)) if version > self._version else items
+        results: list[Any] = []
+        for item in items:
+            result = self._results.decode(item) if type(item) is bytes else item
+            results.append(
+                CodecError(_UNDECODABLE) if type(result) is UnavailableResult else result
+            )
+        return list(map(self._mark, results, requests)) if version > self._version else results
 
     def _mark(self, result: Any, request: Any) -> Any:
         with suppress(RecursionError):  # A result that is nested so deeply stays as it is.
