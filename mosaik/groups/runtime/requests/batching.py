@@ -34,7 +34,7 @@ _MIN_BATCH_BYTES: Final = 16 * 1024
 _MAX_BYTES_UNANSWERED: Final = MAX_BATCH_BYTES
 
 #: With fewer commands in flight, a batch is sent at once, however small it is.
-BUSY_COMMANDS: Final = 32
+BUSY_COMMANDS: Final = 8
 #: With more, the seconds for which it may wait for further commands.
 MAX_FILL_DELAY: Final = 0.02
 #: A batch of this size never waits. Waiting for more would leave the members idle.
