@@ -5,6 +5,9 @@ The core obtains a read index from the leader. The query runs once this node has
 If the read index is refused, for example during a leader change, the query is held and retried
 until its timeout. A later read index is equally valid, because it also covers everything that was
 acknowledged before the query began.
+
+A round costs the members as much as several queries. While one is unanswered, new queries therefore
+gather for the next, but only until it is `_MAX_GATHER` old. Over slow links, rounds still overlap.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ from mosaik.groups.runtime.turns import SLICE
 
 #: The most queries that may wait. Further calls are refused.
 MAX_WAITING: Final = 256 * 1024
+#: The most seconds for which an unanswered round delays the next.
+_MAX_GATHER: Final = 0.01
 
 _Evaluate = Callable[[Any], Any]
 
@@ -77,6 +82,7 @@ class ReadQueue:
         #: The number of queries in both.
         self._waiting = 0
         self._by_token: dict[int, list[_Batch]] = {}
+        self._gather_until = 0.0
         #: Batches that were refused and wait for the next round.
         self._held: list[_Batch] = []
         self._retries = RetrySchedule(timeout)
@@ -95,7 +101,7 @@ class ReadQueue:
     def due(self, leadership: object) -> float:
         """Return the event loop's time at which the next round with this leader is due."""
         if self._queued:
-            return float("-inf")
+            return self._gather_until if self._by_token else float("-inf")
         return self._retries.due(leadership) if self._held else float("inf")
 
     def pending_results(self) -> list[Pending[Any]]:
@@ -137,6 +143,10 @@ class ReadQueue:
         self._waiting += 1
         self._queued.append(_Query(None, pending, self._barrier_result))
 
+    def is_last_queued(self, pending: object) -> bool:
+        """Return True if this is the future of the latest query, and no round has started for it."""
+        return bool(self._queued) and self._queued[-1].pending is pending
+
     def _barrier_result(self, _: object) -> int:
         return self._applied_index
 
@@ -148,6 +158,7 @@ class ReadQueue:
             self._batches.append(batches[-1])
             self._queued = []
         self._by_token[token] = batches
+        self._gather_until = now + _MAX_GATHER
         self._retries.record_attempt(leadership, now)
 
     def on_confirmed(self, token: int, index: int, applied: int) -> None:

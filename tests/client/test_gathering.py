@@ -1,0 +1,98 @@
+"""Clients share submissions and read barriers, but not their outcomes."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from mosaik.groups.clients.gathering import Gathering
+from mosaik.groups.clients.wire import Kind, Outcome, Request
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.groups.runtime.requests.request import Outcomes
+from mosaik.machines import Counter
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.session_header import stamp
+from mosaik.transport import CloseReason
+from tests.client.member import member
+from tests.client.test_limits import LIMITS, close_code, frame, raw_link, receive
+from tests.planting import returns
+from tests.waiting import until
+
+ADD = Codec[Any](Counter().command_type).encode(Counter.Increment(1))
+
+
+@pytest.mark.parametrize("has_bug", [False, True])
+async def test_read_shares_a_barrier_only_until_its_round_starts(
+    monkeypatch: pytest.MonkeyPatch, has_bug: bool
+) -> None:
+    if has_bug:
+        returns(Requests.may_join, True).plant(monkeypatch)
+    async with member(Counter()) as node:
+        gathering = Gathering(node.group._running.requests)
+        held, barriers = list[tuple[Any, ...]](), list[asyncio.Future[int]]()
+
+        def hold(*arguments: Any) -> None:
+            held.append(arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(ReadQueue, "on_confirmed", hold)
+            gathering.after_barrier(barriers.append)
+            gathering.after_barrier(barriers.append)
+            await until(lambda: held)
+        written = await node.group.execute(Counter.Increment(1))
+        gathering.after_barrier(barriers.append)
+        ReadQueue.on_confirmed(*held[0])  # As on a member that has not yet applied the write.
+        await until(lambda: len(barriers) == 3)
+        assert barriers[0] is barriers[1]
+        is_stale = barriers[2].result() < written
+        assert is_stale == has_bug
+
+
+async def test_unanswered_round_delays_the_next_only_briefly() -> None:
+    reads = ReadQueue(repr, 5, asyncio.get_running_loop().call_soon)
+    reads.catch_up(Pending())
+    reads.start_round(1, 100, "leader")
+    reads.catch_up(Pending())
+    assert 100 < reads.due("leader") <= 100.01
+    reads.on_confirmed(1, 0, 0)
+    assert reads.due("leader") < 100
+
+
+async def test_outcomes_that_split_parts_reach_their_own_calls() -> None:
+    async with member(Counter()) as node:
+        gathering, results = Gathering(node.group._running.requests), list[tuple[int, int]]()
+
+        def report(ids: list[int], outcomes: Outcomes, offset: int) -> None:
+            results.extend(zip(ids, outcomes.results[offset:], strict=False))
+
+        for start, stop in [(1, 2), (2, 700), (700, 701), (701, 1200)]:
+            gathering.add_commands([*range(start, stop)], [ADD] * (stop - start), report)
+        gathering.submit()
+        await until(lambda: len(results) >= 1199)
+        assert results == [(each, each) for each in range(1, 1200)]
+
+
+async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    sizes, submit_each = list[int](), Requests.submit_each
+
+    def counted(requests: Requests, payloads: list[bytes], report: Any) -> None:
+        sizes.append(len(payloads))
+        submit_each(requests, payloads, report)
+
+    monkeypatch.setattr(Requests, "submit_each", counted)
+    monkeypatch.setattr("mosaik.groups.clients.service.SLICE", 60)
+    calls = [[ADD], [ADD], [b"\xa3bad"], [stamp("root") + ADD], [ADD] * 5, [ADD]]
+    async with member(Counter(), LIMITS) as node:
+        links = [await raw_link(node) for _ in calls]
+        for link, payloads in zip(links, calls, strict=True):
+            link.send(frame(Request(1, Kind.COMMAND, payloads)))
+        assert await close_code(links.pop(4)) == CloseReason.PROTOCOL_VIOLATION
+        replies = [(await receive(link))[0] for link in links]
+        good, bad = Outcome.RESULT, Outcome.ERROR
+        assert [each.outcome for each in replies] == [good, good, bad, bad, good]
+        assert [each.data for each in replies if each.outcome is good] == [b"\1", b"\2", b"\3"]
+        assert sizes == [1, 2]
