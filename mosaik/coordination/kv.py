@@ -274,6 +274,5 @@ class KV:
             exact=exact,
             since=since,
             timeout=timeout,
-            decode=lambda value: value,
             details=details,
         )

@@ -6,7 +6,7 @@ from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, QueryOffline
 from mosaik.machines.calls import Command, Query
-from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.events import EventPage, EventRequest, OnPart
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import Applied
 
@@ -43,6 +43,10 @@ class Target(Protocol):
 
     def _execute_urgent(self, command: Any, /) -> Awaitable[Applied[Any]]: ...
 
+    def _follow_events(
+        self, request: EventRequest, timeout: float, on_part: OnPart, /
+    ) -> asyncio.Future[EventPage]: ...
+
     def execute(self, command: Any, /) -> Awaitable[Applied[Any]]:
         """Replicate a command exactly once."""
         ...
@@ -63,9 +67,7 @@ class _Member(Target, Protocol):
 
 
 class _Client(Protocol):
-    """A `Client`. Only it can tell a slow link from a group that does not answer."""
-
-    def read_events(self, request: EventRequest, /, *, timeout: float) -> Awaitable[EventPage]: ...
+    """A `Client`. Even its weak queries never read an older state than it has seen."""
 
     def query(self, query: Any, consistency: str, /) -> Awaitable[Any]: ...
 
@@ -144,12 +146,15 @@ async def query(target: Target, request: Query[R]) -> R:
     return result
 
 
-async def read_events(target: Target, request: EventRequest, timeout: float) -> EventPage:
-    """Return the next events. Raise `QueryOffline` or `TimeoutError` if no quorum answers in time."""
-    if not _is_member(target):
-        return await cast("_Client", target).read_events(request, timeout=timeout)
-    async with asyncio.timeout(timeout):
-        return await target.read_events(request)
+def follow_events(
+    target: Target, request: EventRequest, timeout: float, on_part: OnPart
+) -> asyncio.Future[EventPage]:
+    """Pass on up to a page of events as they happen. The result is the page that follows them.
+
+    It fails with `QueryOffline` or `TimeoutError` if no quorum answers in time, or if the member is lost
+    after a part. No part arrives once the future is done.
+    """
+    return target._follow_events(request, timeout, on_part)  # pyright: ignore[reportPrivateUsage]
 
 
 def _explain(error: CodecError) -> None:

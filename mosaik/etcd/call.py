@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 A connection feeds the bytes of the requests to a call, and a task runs the method's handler. The handler's
-`Call.send` waits while the client does not read, so a call holds at most one reply.
+`Call.send` waits while the client does not read, so a call holds at most one reply, or a few small ones.
 
 What a call holds is charged to one `CallBudget`: a fixed amount, unread requests, the reply and its
 watches. When the budget is exceeded, the call that holds the most is ended. A client that sends without
@@ -106,6 +106,13 @@ class Call(ABC):
         """Send a reply, as fast as the client reads it."""
 
     @abstractmethod
+    def encode_piece(self, fields: Fields) -> bytes:
+        """Encode some fields of a small reply, for `send_joined` of any call of this class and method."""
+
+    @abstractmethod
+    async def _write_joined(self, replies: list[tuple[bytes, bytes]]) -> None: ...
+
+    @abstractmethod
     def _finish(self, status: Status | None) -> None:
         """Tell the client that the call has ended; with None, that it has succeeded."""
 
@@ -204,6 +211,15 @@ class Call(ABC):
             raise asyncio.CancelledError
         await self._write(output)
         self.hold(-charged)
+
+    async def send_joined(self, replies: list[tuple[bytes, bytes]], size: int) -> None:
+        """Send small replies of a stream, of ``size`` bytes in all. Each consists of two pieces."""
+        self.guard(self)
+        self.hold(size)
+        if self._has_ended:
+            raise asyncio.CancelledError
+        await self._write_joined(replies)
+        self.hold(-size)
 
 
 Serve = Callable[[Call], Awaitable[None]]

@@ -78,7 +78,7 @@ def _varint(number: int) -> bytes:
 def encode_json(cls: Any, fields: Fields, output: Output) -> Iterator[None]:
     """Encode a message as etcd's gateway does: with the fields' own names, and without zero values."""
     plain, large = _split(fields)
-    text = to_json(_to_dict(cls(**plain)))[:-1]
+    text = to_json(to_dict(cls(**plain)))[:-1]
     output.add(text)
     separator = b"" if text == b"{" else b","
     for name, value in large.items():
@@ -87,7 +87,7 @@ def encode_json(cls: Any, fields: Fields, output: Output) -> Iterator[None]:
         prefix = b'%b"%b":%b' % (separator, name.encode(), opening)
         if isinstance(value, Steps):
             for elements in value.lists:
-                output.add(prefix + to_json(_to_dict(cls(**{name: elements}))[name])[1:-1])
+                output.add(prefix + to_json(to_dict(cls(**{name: elements}))[name])[1:-1])
                 prefix = b","
                 yield
         else:
@@ -101,7 +101,8 @@ def encode_json(cls: Any, fields: Fields, output: Output) -> Iterator[None]:
     output.add(b"}")
 
 
-def _to_dict(message: Message) -> Fields:
+def to_dict(message: Message) -> Fields:
+    """Return the fields of a message as JSON values."""
     return MessageToDict(message, preserving_proto_field_name=True)
 
 

@@ -15,7 +15,7 @@ import h11
 from google.protobuf.json_format import ParseDict, ParseError
 
 from mosaik.etcd.call import MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Call, CallBudget, Serve
-from mosaik.etcd.encoding import Fields, Output, encode_json, to_json
+from mosaik.etcd.encoding import Fields, Output, encode_json, to_dict, to_json
 from mosaik.etcd.messages import ETCD_VERSION, HEALTH, METHODS, Message, Method
 from mosaik.etcd.status import Code, Status, from_browser, stopped, too_large, unimplemented
 
@@ -212,6 +212,15 @@ class _GatewayCall(Call):
             await connection.writer.drain()
             if not is_whole:
                 await self.budget.pause()
+
+    def encode_piece(self, fields: Fields) -> bytes:
+        return to_json(to_dict(self.method.response(**fields)))[1:-1]
+
+    async def _write_joined(self, replies: list[tuple[bytes, bytes]]) -> None:
+        for pieces in replies:
+            output = Output()
+            output.add(b'{"result":{%b}}\n' % b",".join(filter(None, pieces)))
+            await self._write(output)
 
     def _finish(self, status: Status | None) -> None:
         connection = self._connection

@@ -21,11 +21,12 @@ from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResul
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.watchers import Part
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
 from mosaik.machines.calls import Returning
-from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.events import EventPage, EventRequest, OnPart
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 from mosaik.storage.backup.file import write_backup
@@ -355,7 +356,7 @@ class Group(Generic[C, Q, R]):
     async def read_events(self, request: EventRequest) -> EventPage:
         """Return the next events of the state machine, waiting for one if necessary.
 
-        This is the long poll on which `mosaik.coordination.watch` is built.
+        This is a single long poll. To follow the events, use `mosaik.coordination.watch`.
 
         Args:
             request: The keys, the revision after which to read, and how long to wait.
@@ -372,6 +373,22 @@ class Group(Generic[C, Q, R]):
         """
         self._require_open()
         return await self._running.host.watchers.read(request)
+
+    def _follow_events(
+        self, request: EventRequest, timeout: float, on_part: OnPart
+    ) -> asyncio.Future[EventPage]:
+        """See `mosaik.coordination.target.follow_events`."""
+
+        def push(part: Part) -> bool:
+            on_part(part.page, self._cluster.value)
+            return True
+
+        async def follow() -> EventPage:
+            async with asyncio.timeout(timeout):
+                return await self._running.host.watchers.read(request, push)
+
+        self._require_open()
+        return self._loop.create_task(follow(), name="mosaik watch")
 
     async def inspect(self) -> GroupReport:
         """Return a report of this node's view of the group: leader, members, log and problems.

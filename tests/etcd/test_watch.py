@@ -127,3 +127,43 @@ async def test_event_at_the_compacted_revision_has_no_previous_item(
     await member.group.execute_many([Put("a", b"2"), Put("a", b"3"), Put("a", b"4"), Compact(3)])
     stream = await client.watch(key=b"a", start_revision=3, prev_kv=True)
     assert [event.prev_kv.value for event in (await stream.receive()).events] == [b"", b"3"]
+
+
+async def test_idle_watch_outlasts_the_compaction_of_other_keys(
+    member: Member, client: GrpcClient
+) -> None:
+    quiet = await client.watch(key=b"quiet")
+    await member.group.execute_many([Put("a", b""), Put("b", b""), Compact(3), Put("quiet", b"")])
+    assert [event.kv.mod_revision for event in (await quiet.receive()).events] == [4]
+
+
+async def test_shared_replies_equal_those_that_are_encoded_for_one_watch(
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    variants: list[dict[str, Any]] = [
+        {},
+        {"watch_id": 300},
+        {"prev_kv": True},
+        {"filters": [0]},
+        {"range_end": b"c"},
+        {"start_revision": 3},
+    ]
+
+    async def replies() -> list[Any]:
+        requests = [{"key": b"a", "start_revision": 2, **each} for each in variants]
+        return [await (await client.watch(**each)).receive() for each in requests]
+
+    await member.group.execute_many([Put("a", b"1"), Put("a", b"2"), Put("b", b""), Delete("a")])
+    with monkeypatch.context() as patch:
+        patch.setattr(watch_module, "_SMALL_BYTES", 0)
+        expected = await replies()
+    assert await replies() == expected
+
+
+async def test_live_watches_that_differ_in_prev_kv_share_no_reply(
+    member: Member, client: GrpcClient
+) -> None:
+    await member.group.execute(Put("a", b"1"))
+    streams = [await client.watch(key=b"a", prev_kv=each) for each in (False, True)]
+    await member.group.execute(Put("a", b"2"))
+    assert [(await each.receive()).events[0].prev_kv.value for each in streams] == [b"", b"1"]

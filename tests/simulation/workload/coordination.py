@@ -31,7 +31,7 @@ from mosaik.errors import (
     QueryOffline,
 )
 from mosaik.groups import Consistency
-from mosaik.machines.events import EventPage, EventRequest
+from mosaik.machines.events import EventPage, EventRequest, OnPart
 from mosaik.machines.key_value import (
     Acquire,
     Delete,
@@ -222,10 +222,13 @@ class _ObservedClient:
     def query(self, query: Any, consistency: Any = "strong", /) -> Awaitable[Any]:
         return self._client.query(query, consistency)
 
-    def read_events(
-        self, request: EventRequest, /, *, timeout: float | None = None
-    ) -> Awaitable[EventPage]:
-        return self._client.read_events(request, timeout=timeout)
+    def read_events(self, request: EventRequest, /) -> Awaitable[EventPage]:
+        return self._client.read_events(request)
+
+    def _follow_events(
+        self, request: EventRequest, timeout: float, on_part: OnPart, /
+    ) -> asyncio.Future[EventPage]:
+        return self._client._follow_events(request, timeout, on_part)
 
 
 class _Application:

@@ -1,0 +1,123 @@
+"""The events that have arrived for a `Watch`, and the request that brings more.
+
+Theory of operation
+-------------------
+A request stays open between the steps of the iteration, and the member pushes events to it. Each part and
+the final page move the position, from which the next request continues on any member.
+
+At most one request is open, and only a reader that finds the buffer empty starts one. A request brings at
+most two pages, so that is all that a watch holds if it is not read.
+"""
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from mosaik.coordination.target import (
+    RETRY_DELAY,
+    Target,
+    cluster_of,
+    follow_events,
+    require_cluster,
+)
+from mosaik.errors import MosaikError, QueryOffline
+from mosaik.machines.events import MAX_WAIT, EventPage, EventRequest, StoredEvent
+
+
+class EventBuffer:
+    """The unread ``events`` of a watch, which reach up to the revision ``since``.
+
+    ``cluster`` is the one that the revisions belong to. If it is empty, the first reply decides.
+    """
+
+    def __init__(
+        self, target: Target, request: EventRequest, timeout: float, cluster: bytes
+    ) -> None:
+        self.events: Final[deque[StoredEvent]] = deque()
+        self.since = request.since
+        self._skip = 0
+        self._target: Final = target
+        self._request: Final = request
+        self._timeout: Final = timeout
+        self._cluster = cluster
+        self._open: asyncio.Future[EventPage] | None = None
+        #: What the reader waits for, and the loop time at which it gives up.
+        self._arrival: asyncio.Future[None] | None = None
+        self._deadline = 0.0
+
+    def receive(self) -> asyncio.Future[None]:
+        """Wait for a part or a page, which may be empty. See `Watch` for the errors."""
+        loop = asyncio.get_running_loop() if self._open is None else self._open.get_loop()
+        arrival = self._arrival = loop.create_future()
+        self._deadline = loop.time() + self._timeout
+        if self._open is None:
+            # The first request does not wait, or it could move to another cluster unnoticed.
+            self._ask(self._request.wait if self._cluster else 0.0, self._timeout)
+        return arrival
+
+    def _ask(self, wait: float, timeout: float) -> None:
+        request = replace(self._request, since=self.since, skip=self._skip, wait=wait)
+        try:
+            require_cluster(self._target, self._cluster)
+            self._open = follow_events(self._target, request, min(timeout, 2 * MAX_WAIT), self._add)
+        except MosaikError as error:
+            self._on_error(error)
+        else:
+            self._open.add_done_callback(self._on_done)
+
+    def _add(self, page: EventPage, cluster: bytes) -> None:
+        self._cluster = self._cluster or cluster
+        if cluster != self._cluster:
+            self.cancel()  # The next request finds that the cluster has been replaced.
+            return
+        self.events.extend(page.events)
+        self.since, self._skip = page.revision, page.skip
+        if self._arrival is not None and not self._arrival.done():
+            self._arrival.set_result(None)
+
+    def _on_done(self, request: asyncio.Future[EventPage]) -> None:
+        self._open = None
+        if not request.cancelled():
+            if (error := request.exception()) is not None:
+                self._on_error(error)
+                return
+            self._add(request.result(), cluster_of(self._target).value)
+        if self._arrival is not None and not self._arrival.done():
+            self._arrival.set_result(None)
+
+    def _on_error(self, error: BaseException) -> None:
+        arrival = self._arrival
+        if arrival is None or arrival.done():
+            return  # If the error persists, the reader's next request gets it too.
+        if isinstance(error, QueryOffline | TimeoutError):
+            arrival.get_loop().call_later(RETRY_DELAY, self._retry, arrival, error)
+        else:
+            arrival.set_exception(error)
+
+    def _retry(self, arrival: asyncio.Future[None], cause: BaseException) -> None:
+        if arrival.done():
+            return
+        if (left := self._deadline - arrival.get_loop().time()) > 0:
+            self._ask(0.0, left)
+            return
+        error = QueryOffline(
+            f"the watch of {self._request.key!r} reached no quorum for {self._timeout:g} s, so its "
+            "events may be delayed. Iterate again to continue",
+            replace(self._request, since=self.since, skip=self._skip),
+        )
+        error.__cause__ = cause
+        arrival.set_exception(error)
+
+    def cancel(self) -> None:
+        """End the open request, which counts towards the client's limit of watches."""
+        if self._open is not None:
+            self._open.cancel()
+
+    def abandon(self) -> None:
+        """Like `cancel`, but from any thread."""
+        if (request := self._open) is not None:
+            with suppress(RuntimeError):  # The event loop is closed.
+                request.get_loop().call_soon_threadsafe(request.cancel)

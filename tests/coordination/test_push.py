@@ -1,0 +1,118 @@
+"""Events that a member pushes to the open request of a watch."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import pytest
+
+from mosaik.coordination import KV, Put, Watch
+from mosaik.errors import PermissionDenied
+from mosaik.groups.clients.connection import ClientConnection
+from mosaik.groups.clients.wire import Kind, Request, event_request_codec
+from mosaik.machines import KeyValue
+from mosaik.machines.events import MAX_PAGE_BYTES, EventRequest
+from tests.client.member import KEY, Member, member
+from tests.client.processes import with_clients
+from tests.client.test_credentials import revoke
+from tests.client.test_limits import frame, raw_link
+from tests.coordination.test_watch import take
+from tests.waiting import until
+
+
+def waiting(node: Member) -> int:
+    return node.group._running.host.watchers.waiting
+
+
+async def open_watch(node: Member, kv: KV, *, details: bool = False) -> Watch[bytes | None]:
+    """Return a watch of "k" whose request has stayed open after an event."""
+    before = waiting(node)
+    events = kv.watch("k", timeout=180, details=details)
+    step = asyncio.ensure_future(anext(events))
+    await until(lambda: waiting(node) > before)
+    await kv.put("k", b"")
+    await step
+    assert waiting(node) > before
+    return events
+
+
+async def test_pushed_events_equal_those_read_from_the_history() -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+        kv = KV(client)
+        watches = {each: await open_watch(node, kv, details=each) for each in (False, True)}
+        await kv.transaction(then=[Put("k", b"1"), Put("other", b""), Put("k2", b"2")])
+        await kv.delete("k")
+        for details, events in watches.items():
+            page = await client.read_events(
+                EventRequest("k", since=events.revision, details=details)
+            )
+            assert await take(events, len(page.events)) == list(page.events)
+
+
+async def test_watch_that_is_not_read_holds_two_pages_and_loses_nothing() -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+        kv = KV(client)
+        events = await open_watch(node, kv)
+        revisions = [await kv.put("k", bytes(MAX_PAGE_BYTES // 8)) for _ in range(40)]
+        assert 1 < len(events._buffer.events) <= 16
+        assert not waiting(node)
+        assert [each.revision for each in await take(events, 40)] == revisions
+
+
+async def test_member_stops_pushing_to_a_client_that_does_not_read() -> None:
+    async with member(KeyValue()) as node:
+        link = await raw_link(node, KeyValue())
+        (connection,) = node.group._running.state.clients
+        assert isinstance(connection, ClientConnection)
+        payload = event_request_codec.encode(EventRequest("k", since=0, wait=60))
+        link.send(frame(Request(1, Kind.FOLLOW, [payload] * 100)))
+        await until(lambda: waiting(node) == 100)
+        async with node.client(KeyValue()) as other:
+            for _ in range(30):
+                await KV(other).put("k", bytes(5000))
+        assert not waiting(node)
+        assert connection._pushed_bytes + connection._lanes.backlog < 3 << 20
+
+
+async def test_dropped_watch_frees_its_request() -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+        await open_watch(node, KV(client))
+        async with asyncio.timeout(5):
+            await until(lambda: not waiting(node))
+
+
+@pytest.mark.parametrize("reason", ["revoked", "expired"])
+async def test_open_watch_gets_no_event_after_its_credential_ends(
+    reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key = KEY.issue("web", role="write", expires_in=1000)
+    async with member(KeyValue()) as node, node.client(KeyValue(), key=key) as client:
+        events = await open_watch(node, KV(client))
+        if reason == "revoked":
+            await revoke(node, "web")
+        else:
+            later = time.time() + 1001
+            monkeypatch.setattr(time, "time", lambda: later)
+        await KV(node.group).put("k", b"secret")
+        with pytest.raises(PermissionDenied, match=reason):
+            await anext(events)
+
+
+async def test_open_watch_outlasts_a_batch_that_exceeds_the_history() -> None:
+    async with member(KeyValue(history_events=2)) as node:
+        events = await open_watch(node, KV(node.group))
+        others = [Put("other", b"")] * 50
+        await node.group.execute_many([*others, Put("k", b"1"), *others, Put("k", b"2")])
+        assert [each.value for each in await take(events, 2)] == [b"1", b"2"]
+
+
+def test_watch_repeats_no_pushed_event_on_the_next_member() -> None:
+    with with_clients(KeyValue) as (cluster, clients):
+        watcher, writer = clients.new(cluster.leader), clients.new()
+        task = watcher.start(lambda client: take(KV(client).watch(since=0, timeout=60), 4))
+        cluster.run_for(1)
+        revisions = [writer.run(lambda client: KV(client).put("k", b"")) for _ in range(2)]
+        cluster.leader.crash()
+        revisions += [writer.run(lambda client: KV(client).put("k", b"")) for _ in range(2)]
+        assert [each.revision for each in cluster.finish(task)] == revisions
