@@ -13,7 +13,7 @@ DEV_STAMP := $(VENV)/.dev-$(KEY)
 DOCS_STAMP := $(VENV)/.docs-$(KEY)
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards golden soak lock clean
+.PHONY: help install demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -29,6 +29,7 @@ help:
 	@echo "make simulate          run the deterministic simulator; ARGS=--help lists its options"
 	@echo "make cards             run the conformance kit on every backend"
 	@echo "make golden            record the golden files of the formats and the public names"
+	@echo "make messages          compile the protobuf messages of etcd's protocol"
 	@echo "make soak PART=...     run a long, resumable campaign; without PART, list them"
 	@echo "make install           only create the virtual environment, as the other targets do"
 	@echo "make lock              update the locked versions in constraints.txt; ARGS=--upgrade takes the newest"
@@ -93,6 +94,9 @@ cards: $(DEV_STAMP)
 # It needs PostgreSQL and MariaDB, as the tests find them.
 golden: $(DEV_STAMP)
 	@$(BIN)/python -m tests.golden.record
+
+messages: $(DEV_STAMP)
+	@$(BIN)/python -m grpc_tools.protoc -Imosaik/etcd -omosaik/etcd/messages.binpb messages.proto
 
 soak: $(DEV_STAMP)
 	@$(BIN)/python -m tests.soak $(PART) $(FROM)

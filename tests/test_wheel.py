@@ -24,6 +24,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
 @pytest.mark.slow
 def test_wheel_contains_package_types_and_migrations(wheel: zipfile.ZipFile) -> None:
     names = set(wheel.namelist())
+    assert {"mosaik/etcd/messages.proto", "mosaik/etcd/messages.binpb"} <= names
     assert {"mosaik/__init__.py", "mosaik/py.typed", "mosaik/migrations/env.py"} <= names
     assert {f"mosaik/monitoring/dashboard/{name}" for name in ("index.html", "main.js")} <= names
     assert any(name.startswith("mosaik/migrations/versions/") for name in names)
