@@ -8,7 +8,7 @@ import sys
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -335,12 +335,20 @@ class NodeDisk:
 
 
 def _to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
-    # JSON strings, numbers and lists of strings are also valid TOML.
     lines: list[str] = []
     for section, values in sections.items():
         lines += [
             f"[{section}]",
-            *(f"{name} = {json.dumps(value)}" for name, value in values.items()),
+            *(f"{name} = {_toml_value(value)}" for name, value in values.items()),
             "",
         ]
     return "\n".join(lines)
+
+
+def _toml_value(value: object) -> str:
+    if isinstance(value, Mapping):
+        items = cast("Mapping[str, object]", value).items()
+        pairs = (f"{_toml_value(name)} = {_toml_value(each)}" for name, each in items)
+        return f"{{{', '.join(pairs)}}}"
+    # JSON strings, numbers and lists of strings are also valid TOML.
+    return json.dumps(value, default=os.fspath)
