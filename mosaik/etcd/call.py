@@ -127,7 +127,7 @@ class Call(ABC):
             await serve(self)
         except Exception as error:
             status = status_of(error)
-            if status.code is Code.INTERNAL:
+            if status.code is Code.INTERNAL and status is not error:
                 log.exception("%s failed", self.method.path)
             self._end(status)
         else:

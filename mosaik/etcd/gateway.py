@@ -5,16 +5,17 @@ line per chunk. The connection keeps reading while a call runs, so it notices wh
 """
 
 import asyncio
-import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Final
+from urllib.parse import unquote_to_bytes
 
 import h11
-from google.protobuf.json_format import ParseDict, ParseError
 
 from mosaik.etcd.call import MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Call, CallBudget, Serve
+from mosaik.etcd.decoding import MAX_VALUES, Malformed, decode_json
 from mosaik.etcd.encoding import Fields, Output, encode_json, to_dict, to_json
 from mosaik.etcd.messages import ETCD_VERSION, HEALTH, METHODS, Message, Method
 from mosaik.etcd.status import Code, Status, from_browser, stopped, too_large, unimplemented
@@ -28,8 +29,6 @@ _EVENTS_PER_READ: Final = 8
 _MAX_BODY_BYTES: Final = MAX_REQUEST_BYTES * 3 // 2
 #: The most bytes of a stream's requests that wait to be handled.
 _MAX_STREAM_BYTES: Final = 64 << 10
-#: The most JSON values in a request. Each takes several microseconds to convert.
-_MAX_VALUES: Final = 8192
 
 _BY_PATH: Final = {
     f"/{prefix}/{route}".encode(): method
@@ -44,7 +43,12 @@ _VERSIONS: Final = {
 _FOREIGN_HOST: Final = Status(
     Code.PERMISSION_DENIED, "mosaik: use localhost or an IP address as the Host"
 )
-_JSON: Final = json.JSONDecoder()
+#: It must not be JSON: a client of the v2 API would take that for a key that does not exist.
+_NOT_FOUND: Final = b"404 page not found: mosaik serves only etcd's v3 API, under /v3/\n"
+#: A target in absolute form has a host, which replaces the Host header (RFC 9112 §3.2.2).
+_ABSOLUTE: Final = re.compile(rb"https?://([^/]*)(.*)", re.IGNORECASE)
+_JSON: Final = ("Content-Type", "application/json")
+_TEXT: Final = ("Content-Type", "text/plain; charset=utf-8")
 
 
 class GatewayConnection:
@@ -65,6 +69,7 @@ class GatewayConnection:
         self._serve = serve
         self._is_own_host = is_own_host
         self._call: _GatewayCall | None = None
+        self._is_head = False
         self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT, writer.transport.abort)
 
     async def run(self, reader: asyncio.StreamReader, data: bytes) -> None:
@@ -78,6 +83,7 @@ class GatewayConnection:
                     if handled > _EVENTS_PER_READ:
                         await self.budget.pause()
                 data = await reader.read(_READ_BYTES)
+            await self._finish_response()
         except h11.RemoteProtocolError as error:
             if self.h11.our_state is h11.IDLE:
                 self.refuse(Status(Code.INVALID_ARGUMENT, f"mosaik: {error}"))
@@ -85,6 +91,20 @@ class GatewayConnection:
             if self._call is not None:
                 self._call.abort(stopped())
             self._timer.cancel()
+
+    async def _finish_response(self) -> None:
+        """Answer a client that has closed its side, and may still be reading.
+
+        It may as well have gone, so it must not keep a watch or its place in the queue of a lock.
+        """
+        call = self._call
+        if call is None or call.method.is_open_ended or not call.is_input_complete:
+            return
+        async with asyncio.timeout(REQUEST_TIMEOUT):
+            await call.ended.wait()
+            if not self.writer.is_closing():
+                self.writer.close()
+            await self.writer.wait_closed()
 
     async def _handle_event(self) -> bool:
         """Handle the next event of the parser. Return False if it needs more data."""
@@ -111,20 +131,30 @@ class GatewayConnection:
     def _on_request(self, request: h11.Request) -> None:
         headers = dict(request.headers)
         path = request.target.partition(b"?")[0]
+        host = headers.get(b"host", b"")
+        if absolute := _ABSOLUTE.fullmatch(path):
+            host, path = absolute.groups()
+        path = unquote_to_bytes(path)
+        verb = "GET" if path in (b"/health", b"/version") else "POST"
+        self._is_head = request.method == b"HEAD"
         method = HEALTH if path == b"/health" else _BY_PATH.get(path)
         if self.h11.they_are_waiting_for_100_continue:
             self.send(h11.InformationalResponse(status_code=100, headers=[]))
         if b"origin" in headers:
             self.refuse(from_browser())
-        elif not self._is_own_host(headers.get(b"host", b"").decode("latin-1")):
+        elif not self._is_own_host(host.decode("latin-1")):
             self.refuse(_FOREIGN_HOST)
-        elif request.method == b"GET" and path == b"/version":
-            self._respond(HTTPStatus.OK, _VERSIONS)
+        elif request.method == b"OPTIONS":
+            self._respond(HTTPStatus.OK, b"", ("Allow", verb))
+        elif verb == "POST" and not path.startswith((b"/v3/", b"/v3beta/")):
+            self._respond(HTTPStatus.NOT_FOUND, _NOT_FOUND, _TEXT)
+        elif request.method != verb.encode():
+            text = f"mosaik: use the method {verb}\n".encode()
+            self._respond(HTTPStatus.METHOD_NOT_ALLOWED, text, _TEXT, ("Allow", verb))
+        elif path == b"/version":
+            self._respond(HTTPStatus.OK, to_json(_VERSIONS), _JSON)
         elif method is None:
-            self.refuse(unimplemented(path), HTTPStatus.NOT_FOUND if b"/v3/" not in path else None)
-        elif request.method != (b"GET" if method is HEALTH else b"POST"):
-            status = Status(Code.UNIMPLEMENTED, "mosaik: use the method POST")
-            self.refuse(status, HTTPStatus.METHOD_NOT_ALLOWED)
+            self.refuse(unimplemented(path))
         else:
             self._timer.cancel()
             requires_leader = headers.get(b"grpc-metadata-hasleader") == b"true"
@@ -136,21 +166,19 @@ class GatewayConnection:
         if data and not self.writer.is_closing():
             self.writer.write(data)
 
-    def begin(self, http: HTTPStatus, size: int | None) -> None:
+    def begin(self, http: HTTPStatus, size: int | None, *headers: tuple[str, str]) -> None:
         """Send the head of a response. Without a size, the body is chunked."""
-        headers = [("Content-Type", "application/json")]
         if size is not None:
-            headers.append(("Content-Length", str(size)))
-        self.send(h11.Response(status_code=http, reason=http.phrase, headers=headers))
+            headers += (("Content-Length", str(size)),)
+        self.send(h11.Response(status_code=http, reason=http.phrase, headers=list(headers)))
 
-    def refuse(self, status: Status, http: HTTPStatus | None = None) -> None:
+    def refuse(self, status: Status) -> None:
         body = {"error": status.text, "message": status.text, "code": status.code}
-        self._respond(http or status.code.http, body)
+        self._respond(status.code.http, to_json(body), _JSON)
 
-    def _respond(self, http: HTTPStatus, body: object) -> None:
-        data = to_json(body)
-        self.begin(http, len(data))
-        self.end(data)
+    def _respond(self, http: HTTPStatus, body: bytes, *headers: tuple[str, str]) -> None:
+        self.begin(http, len(body), *headers)
+        self.end(b"" if self._is_head else body)
 
     def end(self, data: bytes = b"") -> None:
         """Complete the response, or close the connection if a part of it is missing."""
@@ -183,18 +211,22 @@ class _GatewayCall(Call):
         data, is_stream = self._input, self.method.is_stream
         if not (data.strip() if is_stream else self.is_input_complete):
             return None
-        if data.count(b",") + data.count(b"{") > _MAX_VALUES:
+        if data.count(b",") + data.count(b"{") > MAX_VALUES:
             raise too_large()
-        text = data.decode("latin-1").lstrip() or "{}"  # No field of a request is text.
+        if not data or data.isspace():
+            return self.method.request()
         try:
-            value: Any
-            value, end = _JSON.raw_decode(text)
-            self._consume(max(len(data) - len(text) + end, 0))
-            return ParseDict(value, self.method.request(), ignore_unknown_fields=True)
-        except (ValueError, ParseError, TypeError, RecursionError) as error:
-            if isinstance(error, json.JSONDecodeError) and not self.is_input_complete:
-                return None
-            raise Status(Code.INVALID_ARGUMENT, f"mosaik: {str(error)[:200]}") from error
+            request, end = decode_json(
+                self.method.request, data, is_complete=self.is_input_complete
+            )
+        except Malformed as error:
+            code = Code.UNKNOWN if is_stream else Code.INVALID_ARGUMENT  # as in etcd
+            raise Status(code, f"mosaik: {error}") from error
+        if not is_stream and data[end:].strip():
+            text = f"mosaik: the request ends after {end} bytes, but more follows; check its braces"
+            raise Status(Code.INVALID_ARGUMENT, text)
+        self._consume(end)
+        return request
 
     def _encode(self, fields: Fields, output: Output) -> Iterator[None]:
         output.add(b'{"result":' if self.method.is_stream else b"")
@@ -204,7 +236,7 @@ class _GatewayCall(Call):
     async def _write(self, output: Output) -> None:
         connection, is_stream = self._connection, self.method.is_stream
         if connection.h11.our_state is h11.SEND_RESPONSE:
-            connection.begin(HTTPStatus.OK, None if is_stream else output.size)
+            connection.begin(HTTPStatus.OK, None if is_stream else output.size, _JSON)
         # Some clients expect exactly one reply in each chunk of a stream.
         is_whole = is_stream or output.size < _READ_BYTES
         for part in [b"".join(output.parts)] if is_whole else output.parts:
@@ -227,7 +259,7 @@ class _GatewayCall(Call):
         has_begun = connection.h11.our_state is not h11.SEND_RESPONSE
         if status is None:
             if not has_begun:
-                connection.begin(HTTPStatus.OK, 0)
+                connection.begin(HTTPStatus.OK, 0, _JSON)
             connection.end()
         elif not has_begun:
             connection.refuse(status)

@@ -25,6 +25,7 @@ from mosaik.machines.key_value import (
     GetLease,
     GetLeases,
     Grant,
+    KeyValueRejected,
     Put,
     Range,
     Revoke,
@@ -104,7 +105,10 @@ async def serve_lock(hub: Hub, store: Store, call: Call, request: Message) -> Fi
     key = f"{prefix}{lease:x}"
     # A repeated call keeps its place, because a put does not change the create revision.
     enter = Transaction(then=(Put(key, b"", lease=lease), Range(key)))
-    own = (await store.execute(call, enter)).result.results[1].items[0]
+    try:
+        own = (await store.execute(call, enter)).result.results[1].items[0]
+    except KeyValueRejected as error:  # etcd's lock service passes on only the text.
+        raise Status(Code.UNKNOWN, rejection(error.reason).text) from error
     before = Range(
         *prefix_range(prefix),
         limit=1,

@@ -30,24 +30,36 @@ pb: Final[Any] = SimpleNamespace(**_load_classes())
 
 
 class Method(NamedTuple):
-    """A remote procedure. ``routes`` are its paths in the JSON gateway, after ``/v3/``."""
+    """A remote procedure. ``routes`` are its paths in the JSON gateway, after ``/v3/``.
+
+    A call that ``is_open_ended`` may wait for ever, although the client has sent everything.
+    """
 
     path: str
     request: Any
     response: Any
     routes: tuple[str, ...]
-    is_stream: bool
+    is_stream: bool = False
+    is_open_ended: bool = False
 
 
-def _method(name: str, *routes: str, messages: str = "", is_stream: bool = False) -> Method:
-    package = "v3lockpb" if name.startswith("Lock/") else "etcdserverpb"
+_PACKAGES: Final = {"Lock": "v3lockpb", "Health": "grpc.health.v1"}
+
+
+def _method(name: str, *routes: str, messages: str = "", **kind: bool) -> Method:
+    package = _PACKAGES.get(name.partition("/")[0], "etcdserverpb")
     stem = messages or name.partition("/")[2]
     request, response = getattr(pb, f"{stem}Request"), getattr(pb, f"{stem}Response")
-    return Method(f"/{package}.{name}", request, response, routes, is_stream)
+    return Method(f"/{package}.{name}", request, response, routes, **kind)
 
 
 #: ``GET /health``, which only the gateway has.
 HEALTH: Final = _method("Gateway/Health")
+#: The health service, which only gRPC has.
+HEALTH_CHECK: Final = _method("Health/Check", messages="HealthCheck")
+HEALTH_WATCH: Final = _method(
+    "Health/Watch", messages="HealthCheck", is_stream=True, is_open_ended=True
+)
 #: The methods that the front serves, by their names, such as "Put".
 METHODS: Final = {
     method.path.rpartition("/")[2]: method
@@ -57,13 +69,13 @@ METHODS: Final = {
         _method("KV/DeleteRange", "kv/deleterange"),
         _method("KV/Txn", "kv/txn"),
         _method("KV/Compact", "kv/compaction", messages="Compaction"),
-        _method("Watch/Watch", "watch", is_stream=True),
+        _method("Watch/Watch", "watch", is_stream=True, is_open_ended=True),
         _method("Lease/LeaseGrant", "lease/grant"),
         _method("Lease/LeaseRevoke", "lease/revoke", "kv/lease/revoke"),
         _method("Lease/LeaseKeepAlive", "lease/keepalive", is_stream=True),
         _method("Lease/LeaseTimeToLive", "lease/timetolive", "kv/lease/timetolive"),
         _method("Lease/LeaseLeases", "lease/leases", "kv/lease/leases"),
-        _method("Lock/Lock", "lock/lock"),
+        _method("Lock/Lock", "lock/lock", is_open_ended=True),
         _method("Lock/Unlock", "lock/unlock"),
         _method("Cluster/MemberList", "cluster/member/list"),
         _method("Maintenance/Status", "maintenance/status"),

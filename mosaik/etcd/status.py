@@ -96,7 +96,7 @@ def rejection(reason: str) -> Status:
 
 
 def status_of(error: Exception) -> Status:
-    """Translate an exception. The code is INTERNAL only for a bug."""
+    """Translate an exception. One that is not expected is a bug, and becomes INTERNAL."""
     match error:
         case Status():
             return error

@@ -19,10 +19,12 @@ from h2.exceptions import StreamClosedError
 from mosaik import ConsensusConfig, Group, GroupKey, Network
 from mosaik.config import Config
 from mosaik.etcd.front import Front
-from mosaik.etcd.messages import METHODS, Message
+from mosaik.etcd.messages import HEALTH_CHECK, HEALTH_WATCH, METHODS, Message
 from mosaik.machines import KeyValue
 from mosaik.transport.address import HostPort
 from mosaik.transport.memory import MemoryHub
+
+_METHODS = {**METHODS, "HealthCheck": HEALTH_CHECK, "HealthWatch": HEALTH_WATCH}
 
 
 class Failed(Exception):
@@ -33,7 +35,7 @@ class Stream:
     """One call. Its window reopens only while ``is_reading``."""
 
     def __init__(self, client: GrpcClient, id: int, method: str) -> None:
-        self.client, self.id, self._method = client, id, METHODS.get(method, METHODS["Range"])
+        self.client, self.id, self._method = client, id, _METHODS.get(method, METHODS["Range"])
         self.replies: asyncio.Queue[bytearray | Failed] = asyncio.Queue()
         self.is_reading = True
         self.unacknowledged = 0
@@ -99,7 +101,7 @@ class GrpcClient:
 
     def open(self, method: str, **headers: str) -> Stream:
         id = self.h2.get_next_available_stream_id()
-        path = METHODS[method].path if method in METHODS else method
+        path = _METHODS[method].path if method in _METHODS else method
         pseudo = {":method": "POST", ":scheme": "http", ":authority": "localhost", ":path": path}
         self.h2.send_headers(id, {**pseudo, "content-type": "application/grpc", **headers}.items())
         self.flush()

@@ -13,7 +13,7 @@ from h2.settings import SettingCodes
 
 from mosaik import ConfigError, GroupKey, Network
 from mosaik.config import Config
-from mosaik.etcd import call, front, grpc, server
+from mosaik.etcd import call, front, grpc, http2, server
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 from mosaik.transport.address import HostPort
@@ -70,7 +70,7 @@ async def test_unknown_method_is_unimplemented_with_a_sentence(
     async with gateway(member.address) as http:
         assert (await http.post("/v3/maintenance/hash")).status_code == 501
         assert (await http.get("/v3/kv/put")).status_code == 405
-        assert (await http.head("/version")).status_code == 404
+        assert (await http.head("/version")).status_code == 405
         assert (await http.get("/v2/keys")).status_code == 404
 
 
@@ -79,7 +79,7 @@ async def test_unknown_method_is_unimplemented_with_a_sentence(
     ("data", "expected"),
     [
         (b"\0" + (3 << 20).to_bytes(4), "^8 grpc: received message larger than max"),
-        (b"\0\0\0\0\1\xff", "^3 mosaik: "),
+        (b"\0\0\0\0\1\xff", "^13 grpc: error unmarshalling"),
         (b"\1\0\0\0\0", "^12 .*compression"),
         (b"\0\0", "^4 .*not completed"),
     ],
@@ -223,7 +223,7 @@ async def test_watch_that_offers_an_upgrade_ends_with_its_connection(member: Mem
 
 
 def test_cached_headers_follow_the_dynamic_table() -> None:
-    encoder, decoder = hpack.Encoder(), grpc._Decoder()
+    encoder, decoder = hpack.Encoder(), http2._Decoder()
     for path in "aaabbbaab":
         assert decoder.decode(encoder.encode([("path", path)])) == [("path", path)]
 

@@ -48,7 +48,7 @@ def normalize(step: Step, reply: Json) -> Json:
     elif step.method == "LeaseLeases":
         ids = sorted(int(each["ID"]) for each in reply.pop("leases", ()))
         reply["leases"] = [each for each in ids if each not in SHORT_LEASES]
-    elif step.method == "post" and step.body.get("malformed"):
+    elif step.method == "post" and step.body.get("malformed") and "status" in reply:
         # The texts are those of each server's JSON parser.
         reply = {name: reply.get(name) for name in ("status", "code")}
     elif step.method == "read events":

@@ -14,6 +14,7 @@ from itertools import count
 from typing import Final
 
 from tests.etcd.differential.endpoint import ASSIGNED
+from tests.etcd.differential.mistakes import mistakes
 from tests.etcd.differential.normal_form import SHORT_LEASES, Json, Step
 
 #: etcd's sort is stable for at most twelve items, so more keys would make the order of ties arbitrary.
@@ -96,8 +97,10 @@ class Workload:
         self._random.choices(list(weights), list(weights.values()))[0]()
 
     def finish(self) -> None:
-        """Read all watches and all keys."""
+        """Read all watches, send the mistaken requests, and read all keys."""
         self._read_watches()
+        for path, text in mistakes():
+            self._call("post", {"path": path, "text": text, "malformed": True})
         self._call("Range", {"key": _TO_THE_END, "range_end": _TO_THE_END})
 
     def _chance(self, probability: float) -> bool:

@@ -1,0 +1,33 @@
+"""gRPC's standard health service, ``grpc.health.v1``. Any client that can connect may ask it.
+
+A member is SERVING while it serves its group. As in etcd, that needs no leader, and the only service that
+it knows is the whole server, whose name is empty.
+"""
+
+import asyncio
+from contextlib import suppress
+
+from mosaik.etcd.call import Call
+from mosaik.etcd.status import Code, Status
+
+
+async def serve_check(call: Call, is_serving: asyncio.Event, patience: float) -> None:
+    """Serve Check. Like any call, it waits ``patience`` seconds for the group to start."""
+    if (await call.receive()).service:
+        raise Status(Code.NOT_FOUND, "unknown service")
+    with suppress(TimeoutError):
+        async with asyncio.timeout(patience):
+            await is_serving.wait()
+    await call.send({"status": "SERVING" if is_serving.is_set() else "NOT_SERVING"})
+
+
+async def serve_watch(call: Call, is_serving: asyncio.Event) -> None:
+    """Serve Watch. When the group stops, the front ends this call like all others."""
+    if (await call.receive()).service:
+        await call.send({"status": "SERVICE_UNKNOWN"})
+    else:
+        if not is_serving.is_set():
+            await call.send({"status": "NOT_SERVING"})
+            await is_serving.wait()
+        await call.send({"status": "SERVING"})
+    await asyncio.Future[None]()

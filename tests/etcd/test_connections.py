@@ -1,0 +1,116 @@
+"""Connections open, answer probes and close as those of gRPC and HTTP servers do."""
+
+import asyncio
+
+import h2
+import pytest
+
+from mosaik import ConsensusConfig, GroupKey, Network
+from mosaik.etcd import front, http2
+from mosaik.etcd.messages import pb
+from mosaik.machines import KeyValue
+from mosaik.machines.key_value import Put
+from mosaik.transport.address import HostPort
+from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway
+
+GOAWAY = b"\0\0\x08\x07" + bytes(13)
+
+
+async def half_close(member: Member, line: str, body: str = "") -> bytes:
+    """Send a request, close the sending side, and return the response."""
+    reader, writer = await asyncio.open_connection(*HostPort.parse(member.address))
+    head = f"{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}"
+    writer.write(f"{head}\r\n\r\n{body}".encode())
+    writer.write_eof()
+    try:
+        return await asyncio.wait_for(reader.read(), 20)
+    finally:
+        writer.close()
+
+
+def test_only_tested_versions_of_h2_are_tuned(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert type(http2.new_connection()) is http2._TunedConnection, "list the locked versions"
+    monkeypatch.setattr(h2, "__version__", "99.0.0")
+    assert type(http2.new_connection()) is http2.Connection
+
+
+@pytest.mark.parametrize("version", [h2.__version__, "99.0.0"], ids=["tested", "untested"])
+async def test_open_calls_finish_after_the_goaway_of_their_client(
+    member: Member, monkeypatch: pytest.MonkeyPatch, version: str
+) -> None:
+    monkeypatch.setattr(h2, "__version__", version)
+    async with connect(member.address) as client:
+        watch = await client.watch(key=b"a")
+        put = client.open("Put")
+        client._writer.write(GOAWAY)
+        await put.send(key=b"a", value=bytes(200_000))
+        put.end()
+        assert (await put.receive()).header.revision == 2
+        with pytest.raises(Failed, match=r"^0 "):
+            await put.receive()
+        assert len((await watch.receive()).events[0].kv.value) == 200_000
+
+
+async def test_closing_node_ends_the_calls_and_sends_goaway(
+    member: Member, client: GrpcClient
+) -> None:
+    watch = await client.watch(key=b"a")
+    await member.network.close()
+    with pytest.raises(Failed, match=r"^14 "):
+        await watch.receive()
+    while "closed" not in str(await watch.replies.get()):
+        pass
+    assert client.h2.state_machine.state.name == "CLOSED"
+
+
+async def test_waiting_lock_ends_at_its_deadline(client: GrpcClient) -> None:
+    await client.call("Lock", name=b"lock")
+    waiter = client.open("Lock", **{"grpc-timeout": "50m"})
+    await waiter.send(name=b"lock")
+    with pytest.raises(Failed, match=r"^4 context deadline"):
+        await waiter.receive()
+
+
+async def test_health_follows_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(front, "START_TIMEOUT", 0.01)
+    health = pb.HealthCheckResponse
+    network = Network("front", etcd="127.0.0.1:0")
+    async with network, connect(network.etcd_address or "") as client:
+        with pytest.raises(Failed, match=r"^5 unknown service"):
+            await client.call("HealthCheck", service="other")
+        assert (await client.call("HealthWatch", service="other")).status == health.SERVICE_UNKNOWN
+        assert (await client.call("HealthCheck")).status == health.NOT_SERVING
+        watch = client.open("HealthWatch")
+        await watch.send()
+        watch.end()
+        assert (await watch.receive()).status == health.NOT_SERVING
+        builder = network.groups().with_key(GroupKey.generate()).with_state_machine(KeyValue())
+        async with builder.with_consensus_config(ConsensusConfig(bootstrap_delay=0.01)).join():
+            assert (await watch.receive()).status == health.SERVING
+            assert (await client.call("HealthCheck")).status == health.SERVING
+        with pytest.raises(Failed, match=r"^14 "):
+            await watch.receive()
+
+
+async def test_half_closed_connection_gets_its_whole_response(member: Member) -> None:
+    assert (await half_close(member, "GET /health")).endswith(b'{"health":"true"}')
+    await member.group.execute(Put("a", bytes(1_000_000)))
+    assert (await half_close(member, "POST /v3/kv/range", '{"key": "YQ=="}')).endswith(b'="}]}')
+    await half_close(member, "POST /v3/watch", '{"create_request": {"key": "YQ=="}}')
+    assert not member.front.budget.calls
+
+
+async def test_gateway_gives_each_method_and_target_its_status(member: Member) -> None:
+    expected = {
+        "OPTIONS /health": 200,
+        "OPTIONS *": 200,
+        "POST /health": 405,
+        "GET /%76ersion?a=b": 200,
+        "POST http://localhost:2379/v3/kv/txn": 200,
+        "POST http://www.example.com/v3/kv/txn": 403,
+    }
+    assert {line: int((await half_close(member, line))[9:12]) for line in expected} == expected
+    async with gateway(member.address) as http:
+        assert (await http.options("/v3/kv/put", headers={"Origin": "null"})).status_code == 403
+        for path in ("/v2/keys/a", "/v2/keys/v3/a"):
+            assert (await http.get(path)).text.startswith("404 page not found")
