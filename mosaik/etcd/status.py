@@ -86,6 +86,10 @@ _REJECTIONS: Final = {
     "lease_exists": (Code.FAILED_PRECONDITION, "lease already exists"),
     "key_not_found": (Code.INVALID_ARGUMENT, "key not found"),
     "quota": (Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
+    "importing": (
+        Code.UNAVAILABLE,
+        "an import is unfinished; wait for `mosaik kv import`, or run it again",
+    ),
 }
 
 

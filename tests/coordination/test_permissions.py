@@ -17,6 +17,7 @@ from mosaik.machines.key_value.leases import grant_key, lock_prefix
 from mosaik.machines.key_value.permissions import authorize
 from mosaik.machines.key_value.ranges import Range
 from mosaik.primitives.access import Caller
+from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from tests.client.member import KEY, member
@@ -75,12 +76,13 @@ OUTSIDE = [
     EventRequest(lock_prefix("b/lock")),
     EventRequest(grant_key("b/lock", 1), prefix=False),
     *(kv.Compact(1), kv.SetQuota(1), kv.Expire(1, 1, 1), kv.Checkpoint(1, 1, 1)),
+    *(kv.BeginImport(1, 0), kv.ContinueImport(1), kv.FinishImport(1, 1), kv.ReadImport(1, "a/")),
 ]
 
 
 def test_every_kind_of_request_is_classified() -> None:
     kinds = {*get_args(kv.KeyValueCommand), *get_args(kv.KeyValueQuery), EventRequest}
-    assert {type(each) for each in (*INSIDE, *OUTSIDE)} == kinds
+    assert {type(each) for each in (*INSIDE, *OUTSIDE)} == set(map(class_in, kinds))
 
 
 def test_request_within_the_prefixes_is_permitted() -> None:

@@ -44,7 +44,7 @@ from msgspec.structs import replace
 
 from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, Event, EventHistory
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
-from mosaik.machines.key_value.requests import Acquire, Checkpoint, Expire
+from mosaik.machines.key_value.requests import Acquire, Checkpoint, Expire, ImportedLease
 from mosaik.machines.key_value.results import (
     Claim,
     Claimants,
@@ -59,7 +59,9 @@ from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 
 #: About the bytes of memory that a lease takes besides its strings.
-_LEASE_OVERHEAD: Final = 400
+LEASE_OVERHEAD: Final = 400
+#: Stands for the caller of an imported lease, which is unknown.
+IMPORTED: Final = INTERNAL
 #: The next ids that the store will generate. No client can choose them.
 _RESERVED_IDS: Final = 1 << 32
 
@@ -75,7 +77,7 @@ def grant_key(name: str, lease: int) -> str:
 
 
 def _size_of(record: LeaseRecord) -> int:
-    return _LEASE_OVERHEAD + len(record.lock) + len(record.value) + len(record.owner)
+    return LEASE_OVERHEAD + len(record.lock) + len(record.value) + len(record.owner)
 
 
 class LeaseTable:
@@ -93,6 +95,9 @@ class LeaseTable:
         self.timers: Final = Timers(self._expiry, Checkpoint, self._elapsed)
         #: The leases whose `since` is None.
         self._uncounted: set[int] = set()
+        #: The seconds that some of those had used before their import. The clock may be far behind the
+        #: leader's reading, so only a checkpoint can turn them into a `since`.
+        self.spent: Final[dict[int, float]] = {}
         self._queues: Final[dict[str, OrderedDict[int, None]]] = {}
 
     def clear(self) -> None:
@@ -101,12 +106,14 @@ class LeaseTable:
         self.by_nonce.clear()
         self.timers.clear()
         self._uncounted.clear()
+        self.spent.clear()
         self._queues.clear()
 
     def start_cluster(self, time_ms: int, checksum: int) -> None:
         """Inherit all leases. The arguments are those of the cluster's first entry."""
         # With 48 bits, ids stay exact as JSON numbers.
         self.last_id += int.from_bytes(Digest(f"{time_ms}/{checksum}")[:6])
+        self.spent.clear()
         for record in self.records.values():
             self._start(replace(record, since=None, renewed_ms=time_ms, is_inherited=True))
 
@@ -138,6 +145,12 @@ class LeaseTable:
         self.add(LeaseRecord(id, float(ttl), index, at.time_ms, caller=caller, **fields))
         return id
 
+    def adopt(self, lease: ImportedLease, at: ApplyContext) -> None:
+        """Start an imported lease in the entry ``at``, with the time that it had left."""
+        spent = self.spent[lease.id] = float(lease.ttl - lease.remaining)
+        index, renewed_ms = int(at.cursor.index), at.time_ms - int(spent * 1000)
+        self.add(LeaseRecord(lease.id, float(lease.ttl), index, renewed_ms, caller=IMPORTED))
+
     def is_alive(self, id: int) -> bool:
         """Return True if a lease that this cluster granted to a client has not ended."""
         record = self.records.get(id)
@@ -147,6 +160,7 @@ class LeaseTable:
         """Restart a lease's TTL in the entry ``at``, and return it. Return 0 if the lease has ended."""
         if not self.is_alive(id):
             return 0.0
+        self.spent.pop(id, None)
         record, index = self.records[id], int(at.cursor.index)
         self._start(replace(record, renewed=index, renewed_ms=at.time_ms, since=None))
         return record.ttl
@@ -164,12 +178,12 @@ class LeaseTable:
         named = {id for id in self._uncounted if self.records[id].renewed <= checkpoint.renewed}
         self._uncounted -= named
         for id in named:
-            self.records[id] = replace(self.records[id], since=clock)
+            self.records[id] = replace(self.records[id], since=clock - self.spent.pop(id, 0.0))
         return True
 
     def _elapsed(self, id: int) -> float:
         since = self.records[id].since
-        return 0.0 if since is None else self.timers.clock - since
+        return self.spent.get(id, 0.0) if since is None else self.timers.clock - since
 
     def _expiry(self, id: int, term: int) -> Expire:
         return Expire(id, self.records[id].renewed, term)
@@ -185,6 +199,7 @@ class LeaseTable:
         self.size -= _size_of(record)
         self.timers.cancel(id)
         self._uncounted.discard(id)
+        self.spent.pop(id, None)
         self.by_nonce.pop(record.nonce, None)
         if not record.lock:
             return

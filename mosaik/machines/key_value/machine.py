@@ -6,15 +6,19 @@ from typing import Any, Final, assert_never
 from blake3 import blake3
 
 from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory, Item
+from mosaik.machines.key_value import imports
 from mosaik.machines.key_value.permissions import authorize, require_owner
 from mosaik.machines.key_value.ranges import Page, Range
 from mosaik.machines.key_value.reads import read
 from mosaik.machines.key_value.requests import (
     Acquire,
+    BeginImport,
     Checkpoint,
     Compact,
+    ContinueImport,
     Delete,
     Expire,
+    FinishImport,
     Get,
     GetClaim,
     GetClaimants,
@@ -27,10 +31,12 @@ from mosaik.machines.key_value.requests import (
     KeyValueCommand,
     KeyValueQuery,
     Put,
+    ReadImport,
     Renew,
     Revoke,
     SetQuota,
     Transaction,
+    Version1Command,
     Withdraw,
 )
 from mosaik.machines.key_value.results import (
@@ -97,8 +103,13 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         self._clock: Final = _Clock()
 
     @property
+    def version(self) -> int:
+        return 2
+
+    @property
     def command_type(self) -> Any:
-        return KeyValueCommand
+        # A subclass that numbers its own versions may have recorded them without the later commands.
+        return KeyValueCommand if type(self).version is KeyValue.version else Version1Command
 
     @property
     def query_type(self) -> Any:
@@ -143,6 +154,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         store = self._store
         if type(command) is Put and (revisions := store.apply_plain([command])):
             return revisions[0]
+        if store.import_id:
+            imports.refuse_clients(command)
         if context.caller is not None:
             require_owner(store.leases, command, context.caller)
         result = self._apply(command, context)
@@ -184,6 +197,14 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 if is_valid := store.leases.is_valid(command, at):
                     store.end_lease(command.lease)
                 return is_valid
+            case BeginImport():
+                imports.begin(store, command)
+                return None
+            case ContinueImport():
+                imports.add(store, command)
+                return None
+            case FinishImport():
+                return imports.finish(store, command, context)
         assert_never(command)
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
@@ -192,6 +213,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
 
     def query(self, query: KeyValueQuery) -> KeyValueResult:
         store = self._store
+        if store.import_id:
+            imports.refuse_clients(query)
         match query:
             case Get():
                 return store.items.get(query.key)
@@ -211,6 +234,9 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 return store.leases.lock_state(query.name)
             case GetClaimants():
                 return store.leases.claimants(query.prefix, query.after)
+            case ReadImport():
+                imports.require_current(store, query)
+                return read(store, Range(query.key, "\0", skip=0))
         assert_never(query)
 
     def reset(self) -> None:

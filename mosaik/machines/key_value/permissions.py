@@ -10,7 +10,7 @@ from mosaik.errors import PermissionDenied
 from mosaik.machines.events import INTERNAL, EventRequest
 from mosaik.machines.key_value import requests
 from mosaik.machines.key_value.keys import bounds_of, key_from_bytes, prefix_range
-from mosaik.machines.key_value.leases import LeaseTable
+from mosaik.machines.key_value.leases import IMPORTED, LeaseTable
 from mosaik.machines.key_value.ranges import Range
 from mosaik.primitives.access import Caller
 
@@ -25,6 +25,10 @@ _KEYLESS: Final = (
 def authorize(caller: Caller, request: object) -> None:
     """Raise `PermissionDenied` unless the caller may make a request; see `Internals.authorize`."""
     if isinstance(request, requests.SetQuota) and (denial := caller.lacks("operator", "a quota")):
+        raise denial
+    if isinstance(request, requests.ImportRequest) and (
+        denial := caller.lacks("operator", "an import")
+    ):
         raise denial
     if not caller.prefixes:
         return
@@ -75,6 +79,9 @@ def require_owner(leases: LeaseTable, command: object, caller: str) -> None:
             case _:
                 continue
         if record is not None and record.caller != caller:
+            # The holder of an imported lease could be any writer. Only a revocation reaches others' keys.
+            if record.caller == IMPORTED and not isinstance(part, requests.Revoke):
+                continue
             raise PermissionDenied(
                 f"not permitted: lease {record.id} does not belong to the credential {caller!r}. "
                 "Use a lease of your own, or the group key"

@@ -11,7 +11,13 @@ from mosaik.machines.events import Item
 from mosaik.machines.key_value.ranges import Page
 
 Reason = Literal[
-    "compacted", "future_revision", "lease_not_found", "lease_exists", "key_not_found", "quota"
+    "compacted",
+    "future_revision",
+    "lease_not_found",
+    "lease_exists",
+    "key_not_found",
+    "quota",
+    "importing",
 ]
 
 
@@ -20,7 +26,8 @@ class KeyValueRejected(Rejected):
 
     Attributes:
         reason: ``"compacted"`` or ``"future_revision"`` for a revision that cannot be read,
-            ``"lease_not_found"``, ``"lease_exists"``, ``"key_not_found"``, or ``"quota"``.
+            ``"lease_not_found"``, ``"lease_exists"``, ``"key_not_found"``, ``"quota"``, or ``"importing"``
+            while an import is unfinished.
     """
 
     def __init__(self, reason: Reason, message: str) -> None:

@@ -1,15 +1,17 @@
 """The keys of a `KeyValue` machine: their changes, their leases and their size."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, KeysView
 from heapq import nsmallest
 from itertools import chain
 from typing import Final
+
+import msgspec
 
 from mosaik.machines.events import Event, EventHistory, Item, StoredEvent
 from mosaik.machines.key_value.keys import bounds_of, sort_key
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
-from mosaik.machines.key_value.requests import Put
+from mosaik.machines.key_value.requests import ImportedLease, Put
 from mosaik.machines.key_value.results import KeyValueRejected, LeaseInfo, LeaseRecord, Usage
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
@@ -24,10 +26,29 @@ _header_codec: Final[Codec[_Header]] = PlainCodec(_Header)
 _ITEM_OVERHEAD: Final = 200
 
 
+class _Additions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The state that version 1 lacks. It follows the history in a snapshot, unless all is at its default.
+
+    So a state that version 1 can hold keeps its bytes and its digest. The counts are of records that follow.
+    """
+
+    import_id: int = 0
+    imported_lease_count: int = 0
+    spent_count: int = 0
+
+
+_additions_codec: Final[Codec[_Additions]] = PlainCodec(_Additions)
+
+
+def size_of(item: Item) -> int:
+    """Return the bytes that an item counts towards the quota."""
+    return len(item.key) + len(item.value) + _ITEM_OVERHEAD
+
+
 class Store:
     """Items in the order of their keys. Every change is an event, and the history has the revision.
 
-    `quota` and `compacted` are those of `Usage`.
+    `quota` and `compacted` are those of `Usage`. `import_id` is that of the unfinished import, or 0.
     """
 
     def __init__(self, history: EventHistory) -> None:
@@ -36,14 +57,22 @@ class Store:
         self.items: Final = SortedItems()
         #: The keys of each lease that has any.
         self._attached: Final[dict[int, set[str]]] = {}
+        #: The leases that start when the import finishes.
+        self.imported_leases: Final[dict[int, ImportedLease]] = {}
         self.clear()
 
-    def clear(self) -> None:
+    def discard_items(self) -> None:
+        """Remove all that an import can add, without events."""
         self.items.clear()
         self._attached.clear()
+        self.imported_leases.clear()
+        self.history.state_bytes = 0
+
+    def clear(self) -> None:
+        self.discard_items()
         self.leases.clear()
         self.history.clear(revision=1)
-        self.history.state_bytes = 0
+        self.import_id = 0
         self.quota, self.compacted = 0, -1
 
     # -- size ---------------------------------------------------------------------------------------
@@ -89,6 +118,11 @@ class Store:
         self.history.drop_before(revision)
         return self.history.revision
 
+    @property
+    def used_leases(self) -> KeysView[int]:
+        """The ids of the leases that have keys."""
+        return self._attached.keys()
+
     def lease_info(self, lease: int, after: str | None, time_ms: int) -> LeaseInfo | None:
         record = self.leases.records.get(lease)
         if record is None:
@@ -101,6 +135,13 @@ class Store:
         return LeaseInfo(lease, record.ttl, remaining, tuple(keys[:MAX_PAGE_ITEMS]), more)
 
     # -- writes -------------------------------------------------------------------------------------
+
+    def add(self, item: Item) -> None:
+        """Store an item whose key does not exist, without an event."""
+        self.items.add(item)
+        self.history.state_bytes += len(item.key) + len(item.value)
+        if item.lease:
+            self._attached.setdefault(item.lease, set()).add(item.key)
 
     def put(self, key: str, value: bytes, lease: int) -> Item | None:
         """Set a key and return its previous item. The lease must exist, or be 0."""
@@ -120,6 +161,8 @@ class Store:
 
         It does `put` and `EventHistory.commit` for each, but visits the history only once.
         """
+        if self.import_id:
+            return []
         history, put_item, has_quota = self.history, self.items.put, self.quota > 0
         events: list[StoredEvent] = []
         sizes: list[int] = []
@@ -194,6 +237,31 @@ class Store:
             *counts,
         )
 
+    def _additions(self) -> _Additions:
+        return _Additions(
+            import_id=self.import_id,
+            imported_lease_count=len(self.imported_leases),
+            spent_count=len(self.leases.spent),
+        )
+
+    def _snapshot_additions(self) -> Iterable[bytes]:
+        if (additions := self._additions()) == _Additions():
+            return ()
+        return chain(
+            [_additions_codec.encode(additions)],
+            encode_records(drain(list(self.imported_leases.values()))),
+            encode_records(drain(list(self.leases.spent.items()))),
+        )
+
+    def _restore_additions(self, chunks: Iterator[bytes]) -> None:
+        chunk = next(chunks, None)
+        additions = _Additions() if chunk is None else _additions_codec.decode(chunk)
+        self.import_id = additions.import_id
+        for leases in decode_records(chunks, ImportedLease, additions.imported_lease_count):
+            self.imported_leases.update({lease.id: lease for lease in leases})
+        for pairs in decode_records(chunks, tuple[int, float], additions.spent_count):
+            self.leases.spent.update(pairs)
+
     def snapshot(self) -> Iterator[bytes]:
         """Copy the state now, and return an iterator that encodes the copy."""
         return chain(
@@ -201,6 +269,7 @@ class Store:
             encode_records(drain(list(self.leases.records.values()))),
             encode_records(self.items.snapshot()),
             self.history.snapshot(),
+            self._snapshot_additions(),
         )
 
     def restore(self, chunks: Iterator[bytes]) -> None:
@@ -212,13 +281,12 @@ class Store:
         for lease in chain.from_iterable(decode_records(chunks, LeaseRecord, leases)):
             table.add(lease)
         for item in chain.from_iterable(decode_records(chunks, Item, items)):
-            self.items.add(item)
-            self.history.state_bytes += len(item.key) + len(item.value)
-            if item.lease:
-                self._attached.setdefault(item.lease, set()).add(item.key)
+            self.add(item)
         self.history.restore(chunks)
+        self._restore_additions(chunks)
         require_end(chunks)
 
     def __getstate__(self) -> tuple[object, ...]:
         """Limit comparisons of replicas to the replicated state, without its layout in memory."""
-        return self._header(), list(self.items.snapshot()), self.leases.records, self.history
+        leases = self.leases.records, self.leases.spent, self.imported_leases
+        return self._header(), self._additions(), list(self.items.snapshot()), leases, self.history

@@ -1,0 +1,91 @@
+"""The store's side of an import, which fills an empty store with the keys and leases of another one.
+
+Theory of operation
+-------------------
+An import takes many commands, but clients see it as one step. From `BeginImport` to `FinishImport`, the store
+refuses their requests. That is replicated state, so it outlasts the importer, the leader and a snapshot.
+
+Every request names its import. Another `BeginImport` discards an unfinished one, whose requests then fail. So
+the items of two importers never mix, and nothing that a client has seen is overwritten.
+
+Items keep their revisions and cause no events. The finish moves the store to the source's revision, and every
+earlier one counts as compacted. Leases are only collected until then, so none expires during the import.
+"""
+
+from itertools import pairwise
+from typing import Final
+
+from mosaik.errors import Rejected
+from mosaik.machines.key_value.keys import sort_key
+from mosaik.machines.key_value.requests import (
+    BeginImport,
+    Checkpoint,
+    ContinueImport,
+    Expire,
+    FinishImport,
+    GetUsage,
+    ImportRequest,
+    SetQuota,
+)
+from mosaik.machines.key_value.results import KeyValueRejected
+from mosaik.machines.key_value.store import Store
+from mosaik.machines.state_machine import ApplyContext
+
+_SERVED_MEANWHILE: Final = (ImportRequest, GetUsage, SetQuota, Checkpoint, Expire)
+
+
+def refuse_clients(request: object) -> None:
+    """Raise `KeyValueRejected` unless a request is served during an import."""
+    if not isinstance(request, _SERVED_MEANWHILE):
+        raise KeyValueRejected(
+            "importing",
+            "the store holds an unfinished import. Wait for `mosaik kv import`, or run it again",
+        )
+
+
+def require_current(store: Store, request: ImportRequest) -> None:
+    """Raise `Rejected` unless a request belongs to the unfinished import."""
+    if request.id != store.import_id:
+        raise Rejected("another import has replaced this one; let that one finish")
+
+
+def begin(store: Store, command: BeginImport) -> None:
+    """Apply a `BeginImport`."""
+    if store.size and not store.import_id:
+        raise Rejected(
+            f"the group is not empty: it has {len(store.items):,} keys and "
+            f"{len(store.leases.records):,} leases. Import into a new group"
+        )
+    if 0 < store.quota <= command.size:
+        raise KeyValueRejected(
+            "quota",
+            f"the import needs {command.size:,} bytes, but the group's quota is {store.quota:,}. "
+            "Raise it with `mosaik kv quota`",
+        )
+    store.discard_items()
+    store.import_id = command.id
+
+
+def add(store: Store, command: ContinueImport) -> None:
+    """Apply a `ContinueImport`."""
+    require_current(store, command)
+    keys = [item.key for item in command.items]
+    is_sorted = all(low < high for low, high in pairwise(map(sort_key, keys)))
+    if not is_sorted or any(map(store.items.get, keys)):
+        raise Rejected("an import must add each key once, in ascending order")
+    for item in command.items:
+        store.add(item)
+    store.imported_leases.update({lease.id: lease for lease in command.leases})
+
+
+def finish(store: Store, command: FinishImport, at: ApplyContext) -> int:
+    """Apply a `FinishImport`."""
+    require_current(store, command)
+    if missing := store.used_leases - store.imported_leases.keys():
+        raise Rejected(f"the import has keys of lease {min(missing)}, but not the lease; repeat it")
+    for lease in store.imported_leases.values():
+        store.leases.adopt(lease, at)
+    store.imported_leases.clear()
+    store.import_id = 0
+    store.history.skip_to(command.revision)
+    return store.history.revision
