@@ -71,6 +71,7 @@ nav:
           - how-to/use-streams.md
           - how-to/use-without-asyncio.md
           - how-to/run-patroni.md
+          - how-to/move-from-etcd.md
           - how-to/choose-storage.md
           - how-to/share-a-database.md
           - how-to/issue-credentials.md

@@ -19,6 +19,11 @@ def address_of(node: ClusterNode) -> str:
     return address
 
 
+def config_of(cluster: Cluster) -> Path:
+    """Return the configuration file of one member."""
+    return next(iter(cluster))._config_file
+
+
 async def wait_until_serving(address: str) -> None:
     """Wait until an endpoint answers a linearizable read."""
     async with asyncio.timeout(40), httpx.AsyncClient(trust_env=False, verify=False) as client:
@@ -50,12 +55,13 @@ async def mosaik_members(
 
 
 @asynccontextmanager
-async def real_etcd(directory: Path) -> AsyncGenerator[str]:
-    """Run one empty etcd member with default settings, and yield its address."""
+async def real_etcd(directory: Path, *options: str, second_url: str = "") -> AsyncGenerator[str]:
+    """Run one empty etcd member and yield its address. It also listens at ``second_url``."""
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+    urls = f"{client},{second_url}" if second_url else client
     process = await asyncio.create_subprocess_exec(
-        *("etcd", f"--data-dir={directory}"),
-        *(f"--listen-client-urls={client}", f"--advertise-client-urls={client}"),
+        *("etcd", f"--data-dir={directory}", *options),
+        *(f"--listen-client-urls={urls}", f"--advertise-client-urls={client}"),
         *(f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"),
         f"--initial-cluster=default={peer}",
         stdout=subprocess.DEVNULL,

@@ -189,6 +189,7 @@ async def check_node(keys: Path, data_dir: Path, variant: str, *, is_new_cluster
         assert await node.shop.query(Shop.all_orders()) == [Order(stage) for stage in _STAGES]
         assert dict(node.table) == {stage: number for number, stage in enumerate(_STAGES)}
         assert list(node.vector) == [entry.key for entry in node.queue] == list(_STAGES)
+        assert await node.store.upgrade() == KeyValue().version
         if not is_new_cluster:  # A new cluster ends the leases and the watches.
             assert await KV(node.store).count("leased") == len(_STAGES)
             lock = await node.store.query(GetLock("lock"))

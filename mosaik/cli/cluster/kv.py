@@ -11,6 +11,7 @@ import click
 from msgspec.structs import asdict
 
 from mosaik.cli.cluster.connection import Exit, with_client
+from mosaik.cli.cluster.kv_import import import_
 from mosaik.cli.options import json_option
 from mosaik.cli.output import (
     format_size,
@@ -31,7 +32,7 @@ _prefix_option: Final = click.option(
 )
 
 
-@click.group()
+@click.group(commands=[import_])
 def kv() -> None:
     """Read, write and watch the keys of a KeyValue group.
 
