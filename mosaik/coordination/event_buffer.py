@@ -3,7 +3,8 @@
 Theory of operation
 -------------------
 A request stays open between the steps of the iteration, and the member pushes events to it. Each part and
-the final page move the position, from which the next request continues on any member.
+the final page move the position, from which the next request continues on any member. A cancelled step
+leaves the request open too, or a reader with a short timeout would never move its position.
 
 At most one request is open, and only a reader that finds the buffer empty starts one. A request brings at
 most two pages, so that is all that a watch holds if it is not read.
@@ -62,16 +63,21 @@ class EventBuffer:
         request = replace(self._request, since=self.since, skip=self._skip, wait=wait)
         try:
             require_cluster(self._target, self._cluster)
-            self._open = follow_events(self._target, request, min(timeout, 2 * MAX_WAIT), self._add)
+            self._open = follow_events(self._target, request, min(timeout, 2 * MAX_WAIT), self)
         except MosaikError as error:
             self._on_error(error)
         else:
             self._open.add_done_callback(self._on_done)
 
-    def _add(self, page: EventPage, cluster: bytes) -> None:
+    def is_awaited(self) -> bool:
+        """See `Follower`."""
+        return self._arrival is not None and not self._arrival.done()
+
+    def add(self, page: EventPage, cluster: bytes) -> None:
+        """See `Follower`."""
         self._cluster = self._cluster or cluster
         if cluster != self._cluster:
-            self.cancel()  # The next request finds that the cluster has been replaced.
+            self._cancel()  # The next request finds that the cluster has been replaced.
             return
         self.events.extend(page.events)
         self.since, self._skip = page.revision, page.skip
@@ -84,7 +90,7 @@ class EventBuffer:
             if (error := request.exception()) is not None:
                 self._on_error(error)
                 return
-            self._add(request.result(), cluster_of(self._target).value)
+            self.add(request.result(), cluster_of(self._target).value)
         if self._arrival is not None and not self._arrival.done():
             self._arrival.set_result(None)
 
@@ -111,13 +117,12 @@ class EventBuffer:
         error.__cause__ = cause
         arrival.set_exception(error)
 
-    def cancel(self) -> None:
-        """End the open request, which counts towards the client's limit of watches."""
+    def _cancel(self) -> None:
         if self._open is not None:
             self._open.cancel()
 
     def abandon(self) -> None:
-        """Like `cancel`, but from any thread."""
+        """End the open request, from any thread."""
         if (request := self._open) is not None:
             with suppress(RuntimeError):  # The event loop is closed.
                 request.get_loop().call_soon_threadsafe(request.cancel)

@@ -6,7 +6,7 @@ from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, QueryOffline
 from mosaik.machines.calls import Command, Query
-from mosaik.machines.events import EventPage, EventRequest, OnPart
+from mosaik.machines.events import EventPage, EventRequest, Follower
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import Applied
 
@@ -44,7 +44,7 @@ class Target(Protocol):
     def _execute_urgent(self, command: Any, /) -> Awaitable[Applied[Any]]: ...
 
     def _follow_events(
-        self, request: EventRequest, timeout: float, on_part: OnPart, /
+        self, request: EventRequest, timeout: float, follower: Follower, /
     ) -> asyncio.Future[EventPage]: ...
 
     def execute(self, command: Any, /) -> Awaitable[Applied[Any]]:
@@ -147,14 +147,14 @@ async def query(target: Target, request: Query[R]) -> R:
 
 
 def follow_events(
-    target: Target, request: EventRequest, timeout: float, on_part: OnPart
+    target: Target, request: EventRequest, timeout: float, follower: Follower
 ) -> asyncio.Future[EventPage]:
     """Pass on up to a page of events as they happen. The result is the page that follows them.
 
     It fails with `QueryOffline` or `TimeoutError` if no quorum answers in time, or if the member is lost
     after a part. No part arrives once the future is done.
     """
-    return target._follow_events(request, timeout, on_part)  # pyright: ignore[reportPrivateUsage]
+    return target._follow_events(request, timeout, follower)  # pyright: ignore[reportPrivateUsage]
 
 
 def _explain(error: CodecError) -> None:

@@ -26,7 +26,7 @@ from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
 from mosaik.machines.calls import Returning
-from mosaik.machines.events import EventPage, EventRequest, OnPart
+from mosaik.machines.events import EventPage, EventRequest, Follower
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 from mosaik.storage.backup.file import write_backup
@@ -375,12 +375,12 @@ class Group(Generic[C, Q, R]):
         return await self._running.host.watchers.read(request)
 
     def _follow_events(
-        self, request: EventRequest, timeout: float, on_part: OnPart
+        self, request: EventRequest, timeout: float, follower: Follower
     ) -> asyncio.Future[EventPage]:
         """See `mosaik.coordination.target.follow_events`."""
 
         def push(part: Part) -> bool:
-            on_part(part.page, self._cluster.value)
+            follower.add(part.page, self._cluster.value)
             return True
 
         async def follow() -> EventPage:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 
 import pytest
 
 from mosaik.coordination import KV, Put, Watch
-from mosaik.errors import PermissionDenied
+from mosaik.errors import ConfigError, PermissionDenied
 from mosaik.groups.clients.connection import ClientConnection
 from mosaik.groups.clients.wire import Kind, Request, event_request_codec
 from mosaik.machines import KeyValue
@@ -16,7 +17,7 @@ from mosaik.machines.events import MAX_PAGE_BYTES, EventRequest
 from tests.client.member import KEY, Member, member
 from tests.client.processes import with_clients
 from tests.client.test_credentials import revoke
-from tests.client.test_limits import frame, raw_link
+from tests.client.test_limits import LIMITS, frame, raw_link
 from tests.coordination.test_watch import take
 from tests.waiting import until
 
@@ -80,6 +81,50 @@ async def test_dropped_watch_frees_its_request() -> None:
         await open_watch(node, KV(client))
         async with asyncio.timeout(5):
             await until(lambda: not waiting(node))
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+async def test_watch_that_nobody_awaits_makes_room_at_the_limit(is_kept: bool) -> None:
+    async with member(KeyValue(), LIMITS) as node, node.client(KeyValue()) as client:
+        kv, kept = KV(client), list[Watch[bytes | None]]()
+        awaited = asyncio.ensure_future(anext(kv.watch("other", timeout=180)))
+        await until(lambda: waiting(node))
+        events = await open_watch(node, kv)
+        if is_kept:
+            kept.append(events)
+        events = kv.watch("k", since=0)
+        first = await anext(events)
+        second = asyncio.ensure_future(anext(events))
+        await kv.revision()
+        with pytest.raises(ConfigError, match="2 watches"):
+            await anext(kv.watch("k"))
+        await kv.transaction(then=[Put("k", b""), Put("other", b"")])
+        for step in (awaited, second, *map(anext, kept)):
+            assert (await step).revision == first.revision + 1
+
+
+async def test_watch_with_steps_that_time_out_keeps_up_with_other_keys() -> None:
+    machine = KeyValue(history_events=2)
+    async with member(machine) as node, node.client(KeyValue(history_events=2)) as client:
+        events = await open_watch(node, KV(client))
+        await node.group.execute_many([Put("other", b"")] * 10)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(events), 0.01)
+        revision = await KV(client).put("k", b"")
+        assert (await anext(events)).revision == revision
+
+
+def test_watch_with_steps_shorter_than_a_round_trip_gets_its_events() -> None:
+    async def poll(events: Watch[bytes | None]) -> int | None:
+        for _ in range(2000):
+            with suppress(TimeoutError):
+                return (await asyncio.wait_for(anext(events), 0.00005)).revision
+        return None
+
+    with with_clients(KeyValue) as (cluster, clients):
+        watcher = clients.new(cluster.leader)
+        revision = watcher.run(lambda client: KV(client).put("k", b""))
+        assert watcher.run(lambda client: poll(KV(client).watch(since=0))) == revision
 
 
 @pytest.mark.parametrize("reason", ["revoked", "expired"])

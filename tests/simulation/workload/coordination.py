@@ -31,7 +31,7 @@ from mosaik.errors import (
     QueryOffline,
 )
 from mosaik.groups import Consistency
-from mosaik.machines.events import EventPage, EventRequest, OnPart
+from mosaik.machines.events import EventPage, EventRequest, Follower
 from mosaik.machines.key_value import (
     Acquire,
     Delete,
@@ -226,9 +226,9 @@ class _ObservedClient:
         return self._client.read_events(request)
 
     def _follow_events(
-        self, request: EventRequest, timeout: float, on_part: OnPart, /
+        self, request: EventRequest, timeout: float, follower: Follower, /
     ) -> asyncio.Future[EventPage]:
-        return self._client._follow_events(request, timeout, on_part)
+        return self._client._follow_events(request, timeout, follower)
 
 
 class _Application:
