@@ -201,7 +201,8 @@ class EtcdClient(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 class EtcdSection(msgspec.Struct, frozen=True, kw_only=True):
     """The `[etcd]` section: etcd's protocol for a `KeyValue` group. Without `listen`, it is off.
 
-    An address other than loopback needs the three files. `clients` is by a certificate's common name.
+    An address other than loopback needs `cert_file` and `key_file`. Clients then log in with a password.
+    With `client_ca_file` they need a certificate, and `clients` has the rights of each common name.
     """
 
     listen: str | None = None

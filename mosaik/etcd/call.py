@@ -19,9 +19,12 @@ from collections.abc import Awaitable, Callable, Iterator
 from time import perf_counter
 from typing import Final
 
+from mosaik.etcd.client import Client
 from mosaik.etcd.encoding import Fields, Output
 from mosaik.etcd.messages import Message, Method
-from mosaik.etcd.status import Code, Status, status_of
+from mosaik.etcd.status import Code, Status, status_of, too_large
+from mosaik.groups.clients.admission import Pass
+from mosaik.primitives.access import Caller
 
 log = logging.getLogger("mosaik.etcd")
 
@@ -57,29 +60,37 @@ class CallBudget:
                     self._slice_ends = perf_counter() + _SLICE
 
     def enforce(self) -> None:
-        """End the largest calls until the rest fit."""
+        """End the largest calls until the rest fit, those of strangers first."""
         while self.held > MAX_HELD_BYTES:
             text = (
                 f"mosaik: the open calls hold more than {MAX_HELD_BYTES >> 20} MiB, and this one holds "
                 "the most; read a large range in pages, with a limit"
             )
-            max(self.calls, key=lambda call: call.held).abort(Status(Code.RESOURCE_EXHAUSTED, text))
+            largest = max(self.calls, key=lambda call: (call.client.is_stranger, call.held))
+            largest.abort(Status(Code.RESOURCE_EXHAUSTED, text))
 
 
 class Call(ABC):
-    """One call of a method. ``client`` is the name in the client's certificate, or None without TLS.
+    """One call of a method.
 
     Attributes:
+        token: What the client has sent as its token, if anything.
+        login: What the token has proved.
+        caller: The rights of the token, or else of the certificate. None on a port that needs neither.
         requires_leader: The client has asked that the call fail while there is no leader.
         is_input_complete: The client will send no more requests.
         has_written: The call has submitted a command.
         guard: Runs before each reply, and raises an error if the client may no longer have it.
     """
 
+    token = b""
+    login: Pass | None = None
+    caller: Caller | None = None
+    _max_input = MAX_HELD_BYTES
     _task: asyncio.Task[None]
 
     def __init__(
-        self, method: Method, budget: CallBudget, client: str | None, *, requires_leader: bool
+        self, method: Method, budget: CallBudget, client: Client, *, requires_leader: bool
     ) -> None:
         self.method: Final = method
         self.budget: Final = budget
@@ -160,8 +171,16 @@ class Call(ABC):
         if not self._has_ended:
             self._input += data
             self.hold(len(data))
+            if len(self._input) > self._max_input:
+                self.abort(too_large())
         self.is_input_complete = is_last
         self.wake()
+
+    def limit_input(self, size: int) -> None:
+        """Fail the call if it has more unread bytes than this, now or later."""
+        self._max_input = size
+        if len(self._input) > size:
+            raise too_large()
 
     def _consume(self, size: int) -> None:
         del self._input[:size]

@@ -1,4 +1,4 @@
-"""MemberList, Status, Alarm and the health probe.
+"""MemberList, Status and the health probe.
 
 A member publishes the URLs of its front in its peer entry, as tickets of one class. No validator has that
 class, so they grant nothing.
@@ -9,7 +9,6 @@ from typing import Final
 from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.messages import ETCD_VERSION, Message
-from mosaik.etcd.status import Code, Status
 from mosaik.etcd.store import Store, member_id
 from mosaik.machines.key_value import GetRevision, GetUsage
 from mosaik.primitives.ids import Digest, PeerId
@@ -56,16 +55,6 @@ async def serve_status(store: Store, call: Call, request: Message) -> Fields:
         "errors": [text for text, is_present in problems.items() if is_present],
         "isLearner": not state.voter.value,
     }
-
-
-async def serve_alarm(store: Store, call: Call, request: Message) -> Fields:
-    """Serve Alarm. The only alarm is NOSPACE, which lasts as long as the quota is exceeded."""
-    if request.action:
-        text = "mosaik: alarms cannot be set or cleared; NOSPACE ends when the store is within its quota"
-        raise Status(Code.UNIMPLEMENTED, text)
-    await store.query(call, GetRevision())
-    alarm = {"memberID": store.header()["member_id"], "alarm": "NOSPACE"}
-    return {"alarms": [alarm] if (await store.read_local(GetUsage())).is_full else []}
 
 
 async def serve_health(store: Store, call: Call, request: Message) -> Fields:

@@ -15,6 +15,7 @@ from urllib.parse import unquote_to_bytes
 import h11
 
 from mosaik.etcd.call import MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Call, CallBudget, Serve
+from mosaik.etcd.client import Client
 from mosaik.etcd.decoding import MAX_VALUES, Malformed, decode_json
 from mosaik.etcd.encoding import Fields, Output, encode_json, to_dict, to_json
 from mosaik.etcd.messages import ETCD_VERSION, HEALTH, METHODS, Message, Method
@@ -52,13 +53,13 @@ _TEXT: Final = ("Content-Type", "text/plain; charset=utf-8")
 
 
 class GatewayConnection:
-    """The server's end of a connection. ``is_own_host`` judges a Host header; ``client`` is as in `Call`."""
+    """The server's end of a connection. ``is_own_host`` judges a Host header."""
 
     def __init__(
         self,
         writer: asyncio.StreamWriter,
         budget: CallBudget,
-        client: str | None,
+        client: Client,
         serve: Serve,
         is_own_host: Callable[[str], bool],
     ) -> None:
@@ -159,6 +160,9 @@ class GatewayConnection:
             self._timer.cancel()
             requires_leader = headers.get(b"grpc-metadata-hasleader") == b"true"
             self._call = _GatewayCall(self, method, requires_leader)
+            self._call.token = headers.get(
+                b"authorization", headers.get(b"grpc-metadata-token", b"")
+            )
             self._call.start(self._serve)
 
     def send(self, event: h11.Event) -> None:

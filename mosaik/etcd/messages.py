@@ -80,5 +80,13 @@ METHODS: Final = {
         _method("Cluster/MemberList", "cluster/member/list"),
         _method("Maintenance/Status", "maintenance/status"),
         _method("Maintenance/Alarm", "maintenance/alarm"),
+        _method("Maintenance/Defragment", "maintenance/defragment"),
+        _method("Maintenance/Hash"),
+        _method("Maintenance/HashKV", "maintenance/hash", "maintenance/hashkv"),
+        _method("Maintenance/MoveLeader", "maintenance/transfer-leadership"),
+        _method("Auth/Authenticate", "auth/authenticate"),
+        _method("Auth/AuthStatus", "auth/status"),
+        _method("Auth/UserList", "auth/user/list", messages="AuthUserList"),
+        _method("Auth/RoleList", "auth/role/list", messages="AuthRoleList"),
     )
 }

@@ -31,6 +31,7 @@ class Code(IntEnum):
     UNIMPLEMENTED = 12, 501
     INTERNAL = 13, 500
     UNAVAILABLE = 14, 503
+    UNAUTHENTICATED = 16, 401
 
 
 class Status(Exception):
@@ -52,6 +53,11 @@ def too_large() -> Status:
     return invalid("request is too large")
 
 
+def invalid_token() -> Status:
+    """Return etcd's error after which clients log in again, and repeat their call."""
+    return Status(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+
+
 def no_leader() -> Status:
     """Return etcd's error for a call that requires a leader."""
     return Status(Code.UNAVAILABLE, "etcdserver: no leader")
@@ -69,14 +75,19 @@ def from_browser() -> Status:
 
 def unimplemented(path: bytes) -> Status:
     """Return the error for a method that the front does not serve."""
-    if path.endswith((b"/Authenticate", b"/auth/authenticate")):
-        # Clients that have a password continue without it after this error.
-        return Status(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
-    return Status(
-        Code.UNIMPLEMENTED,
-        f"mosaik does not serve {path[:100].decode(errors='replace')}. It serves KV, Watch, Lease, Lock, "
-        "Status, MemberList and Alarm; use the `mosaik` command for members, backups and credentials",
-    )
+    if b".Auth/" in path or b"/auth/" in path:
+        remedy = (
+            "It stores no users or roles; create a name and its password with `mosaik key issue`"
+        )
+    elif path.lower().endswith(b"/snapshot"):
+        remedy = "Take a backup with `mosaik backup`"
+    else:
+        remedy = (
+            "It serves KV, Watch, Lease, Lock, Maintenance, MemberList and Authenticate; "
+            "use the `mosaik` command to change the members"
+        )
+    name = path[:100].decode(errors="replace")
+    return Status(Code.UNIMPLEMENTED, f"mosaik does not serve {name}. {remedy}")
 
 
 _REJECTIONS: Final = {
@@ -106,6 +117,8 @@ def status_of(error: Exception) -> Status:
             return error
         case KeyValueRejected():
             return rejection(error.reason)
+        case errors.PermissionDenied(reason="expired"):
+            return invalid_token()
         case errors.PermissionDenied():
             return Status(Code.PERMISSION_DENIED, "etcdserver: permission denied")
         case errors.FrameTooLarge():

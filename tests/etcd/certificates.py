@@ -57,9 +57,12 @@ class Authority:
         path.write_bytes(certificate.public_bytes(pem) + (b"" if is_own else secret))
         return str(path)
 
-    def settings(self) -> dict[str, Any]:
+    def server_only(self) -> dict[str, Any]:
         own = self.issue("server")
-        return {"cert_file": own, "key_file": own, "client_ca_file": self.file, "clients": CLIENTS}
+        return {"cert_file": own, "key_file": own}
+
+    def settings(self) -> dict[str, Any]:
+        return {**self.server_only(), "client_ca_file": self.file, "clients": CLIENTS}
 
     def context(self, name: str | None, issuer: Authority | None = None) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

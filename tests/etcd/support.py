@@ -16,7 +16,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import StreamClosedError
 
-from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Credential, Group, GroupKey, Network
 from mosaik.config import Config
 from mosaik.etcd.front import Front
 from mosaik.etcd.messages import HEALTH_CHECK, HEALTH_WATCH, METHODS, Message
@@ -92,6 +92,8 @@ class GrpcClient:
     def __init__(self, writer: asyncio.StreamWriter) -> None:
         self.h2 = H2Connection(H2Configuration(header_encoding="utf-8"))
         self._writer = writer
+        #: Sent with every further call.
+        self.metadata: dict[str, str] = {}
         self._streams: dict[int, Stream] = {}
         self.h2.initiate_connection()
         self.h2.increment_flow_control_window(1 << 30)
@@ -100,6 +102,7 @@ class GrpcClient:
         self._writer.write(self.h2.data_to_send())
 
     def open(self, method: str, **headers: str) -> Stream:
+        headers = self.metadata | headers
         id = self.h2.get_next_available_stream_id()
         path = _METHODS[method].path if method in _METHODS else method
         pseudo = {":method": "POST", ":scheme": "http", ":authority": "localhost", ":path": path}
@@ -113,6 +116,11 @@ class GrpcClient:
         await stream.send(**fields)
         stream.end()
         return await stream.receive()
+
+    async def log_in(self, credential: Credential) -> str:
+        reply = await self.call("Authenticate", name=credential.name, password=credential.reveal())
+        self.metadata["token"] = reply.token
+        return self.metadata["token"]
 
     async def watch(self, **fields: Any) -> Stream:
         stream = self.open("Watch")
@@ -176,11 +184,19 @@ class Member(NamedTuple):
 
 @asynccontextmanager
 async def members(
-    directory: Path, count: int = 1, hub: MemoryHub | None = None, **etcd: Any
+    directory: Path,
+    count: int = 1,
+    hub: MemoryHub | None = None,
+    *,
+    key: GroupKey | None = None,
+    validator: Any = None,
+    allow_admin: bool = True,
+    **etcd: Any,
 ) -> AsyncGenerator[list[Member]]:
     """Run a durable group of voters, each with a front that has these settings."""
-    hub, key, started = hub or MemoryHub(), GroupKey.generate(), list[Member]()
+    hub, key, started = hub or MemoryHub(), key or GroupKey.generate(), list[Member]()
     settings = {f"etcd.{name}": value for name, value in etcd.items()}
+    settings["clients.allow_admin"] = allow_admin
     consensus = ConsensusConfig(
         heartbeat_interval=0.05,
         election_timeout=1.0,
@@ -201,6 +217,8 @@ async def members(
             )
             await stack.enter_async_context(network)
             builder = network.groups().with_key(key).with_state_machine(KeyValue())
+            if validator is not None:
+                builder = builder.require_ticket(validator)
             group = builder.with_log_storage("sqlite").with_consensus_config(consensus).join()
             started.append(Member(network, await stack.enter_async_context(group)))
         for member in started:

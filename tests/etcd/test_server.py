@@ -65,10 +65,10 @@ async def test_grpc_refuses_a_request_with_an_origin(client: GrpcClient) -> None
 async def test_unknown_method_is_unimplemented_with_a_sentence(
     member: Member, client: GrpcClient
 ) -> None:
-    with pytest.raises(Failed, match=r"^12 mosaik does not serve /etcdserverpb\.Maintenance/Hash"):
-        await client.open("/etcdserverpb.Maintenance/Hash").receive()
+    with pytest.raises(Failed, match=r"^12 mosaik does not serve /etcdserverpb\.Cluster/MemberAdd"):
+        await client.open("/etcdserverpb.Cluster/MemberAdd").receive()
     async with gateway(member.address) as http:
-        assert (await http.post("/v3/maintenance/hash")).status_code == 501
+        assert (await http.post("/v3/cluster/member/add")).status_code == 501
         assert (await http.get("/v3/kv/put")).status_code == 405
         assert (await http.head("/version")).status_code == 405
         assert (await http.get("/v2/keys")).status_code == 404

@@ -1,0 +1,29 @@
+"""The Auth service. A group stores no users or roles: a credential states its own rights."""
+
+from mosaik.etcd.call import Call
+from mosaik.etcd.encoding import Fields
+from mosaik.etcd.messages import Message
+from mosaik.etcd.status import Code, Status
+from mosaik.etcd.store import Store
+from mosaik.groups.credential import CREDENTIAL_MARK
+
+
+async def serve_authenticate(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Authenticate. It needs no quorum, because a token is checked whenever it is used."""
+    if not (call.client.needs_password or CREDENTIAL_MARK in request.password):
+        # Clients that still have a password of an etcd continue without it after this error.
+        raise Status(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
+    login = store.passwords.log_in(request.name, request.password)
+    store.set_login(call.client, login)
+    return {"header": store.header(), "token": login.proof.decode()}
+
+
+async def serve_auth_status(store: Store, call: Call, request: Message) -> Fields:
+    """Serve AuthStatus."""
+    return {"header": store.header(), "enabled": call.client.is_remote}
+
+
+async def serve_list(store: Store, call: Call, request: Message) -> Fields:
+    """Serve UserList and RoleList, which are empty."""
+    store.require_operator(call)
+    return {"header": store.header()}

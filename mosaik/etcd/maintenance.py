@@ -1,0 +1,105 @@
+"""Alarm, Defragment, Hash, HashKV and MoveLeader. All but the list of alarms need an operator."""
+
+import struct
+from typing import Final
+from zlib import crc32
+
+from mosaik.errors import GroupError
+from mosaik.etcd.call import Call, log
+from mosaik.etcd.encoding import Fields
+from mosaik.etcd.kv import read_range
+from mosaik.etcd.messages import Message, pb
+from mosaik.etcd.status import Code, Status
+from mosaik.etcd.store import Store, member_id
+from mosaik.groups.clients.operations import TransferLeader
+from mosaik.machines.key_value import GetRevision, GetUsage, Range
+from mosaik.machines.key_value.keys import key_to_bytes
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import Role
+
+#: The sizes of an item's key and value, its two revisions, its version and its lease.
+_ITEM: Final = struct.Struct(">6q")
+#: The types of alarms. 0 stands for all.
+_NOSPACE: Final = 1
+_CORRUPT: Final = 2
+
+
+async def serve_alarm(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Alarm. The only alarm is NOSPACE, which lasts as long as the quota is exceeded."""
+    if not (0 <= request.action <= pb.AlarmRequest.DEACTIVATE and 0 <= request.alarm <= _CORRUPT):
+        raise Status(Code.INVALID_ARGUMENT, "mosaik: the alarm's action or type is not defined")
+    if request.action != pb.AlarmRequest.GET:
+        store.require_operator(call)
+        if request.action != pb.AlarmRequest.DEACTIVATE:
+            text = "mosaik: alarms cannot be set; NOSPACE lasts while the store exceeds its quota"
+            raise Status(Code.UNIMPLEMENTED, text)
+    await store.query(call, GetRevision())
+    if request.alarm not in (0, _NOSPACE) or not (await store.read_local(GetUsage())).is_full:
+        return {}
+    if request.action == pb.AlarmRequest.DEACTIVATE:
+        text = "mosaik: NOSPACE ends by itself; delete keys, or raise the store's quota"
+        raise Status(Code.FAILED_PRECONDITION, text)
+    return {"alarms": [{"memberID": store.header()["member_id"], "alarm": "NOSPACE"}]}
+
+
+async def serve_defragment(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Defragment. The keys are in memory, so there are no free pages to give back."""
+    store.require_operator(call)
+    return {}
+
+
+async def serve_hash(store: Store, call: Call, request: Message) -> Fields:
+    """Serve Hash."""
+    return await _hash(store, call, 0)
+
+
+async def serve_hash_kv(store: Store, call: Call, request: Message) -> Fields:
+    """Serve HashKV."""
+    reply = await _hash(store, call, max(request.revision, 0))
+    usage = await store.read_local(GetUsage())
+    return {**reply, "compact_revision": usage.compacted or -1}
+
+
+async def _hash(store: Store, call: Call, revision: int) -> Fields:
+    """Return the checksum of this member's items at a revision, or for 0 at its newest."""
+    store.require_operator(call)
+    query = Range.prefix("", revision=revision)
+    if revision > store.revision:  # The client may have it from a member that is ahead.
+        await store.query(call, GetRevision())
+    page = await read_range(store, call, query, is_strong=False)
+    checksum = crc32(b"mosaik")  # JSON would omit the 0 of an empty store.
+    for item in page.items:
+        key = key_to_bytes(item.key)
+        numbers = (item.create_revision, item.revision, item.version, item.lease or 0)
+        checksum = crc32(_ITEM.pack(len(key), len(item.value), *numbers) + key, checksum)
+        checksum = crc32(item.value, checksum)
+        await call.budget.pause()
+    return {"header": store.header(page.revision), "hash": checksum}
+
+
+async def serve_move_leader(store: Store, call: Call, request: Message) -> Fields:
+    """Serve MoveLeader. As in etcd, only the leader does."""
+    store.require_operator(call)
+    if not store.allow_admin:
+        text = "mosaik: this member refuses administration; set [clients] allow_admin = true there"
+        raise Status(Code.PERMISSION_DENIED, text)
+    await store.query(call, GetRevision())  # This member may not have applied a revocation yet.
+    store.require_access(call)
+    running = store.running
+    if running.view is None or running.state.leader.value != running.node.peer:
+        raise Status(Code.FAILED_PRECONDITION, "etcdserver: not leader")
+    voters = {
+        member_id(each.replica.peer): PeerId.from_bytes(each.replica.peer)
+        for each in running.view.configuration.members
+        if each.role is Role.VOTER
+    }
+    if (target := voters.get(request.targetID)) is None:
+        raise Status(Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+    operator = call.caller.name if call.caller else "a local process"
+    log.info("%s moves the leadership to %s", operator, target.short)
+    call.has_written = True
+    try:
+        await TransferLeader(target).run(running)
+    except GroupError as error:
+        raise Status(Code.UNAVAILABLE, f"mosaik: {error}") from error
+    return {}

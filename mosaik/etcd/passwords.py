@@ -1,0 +1,113 @@
+"""Logging in with a credential as the password, and the tokens that stand for a login.
+
+Theory of operation
+-------------------
+A token is a credential's claims, and an HMAC of the group id with the credential's secret. A member derives
+that secret from the claims and the group key, as it does for a native client. So no member stores a token,
+and each accepts it, also after a restart. A token does not reveal the secret, so it is no password, and
+opens neither a native link nor another group.
+
+A token lasts as long as its credential, because several client libraries log in only once.
+"""
+
+import hmac
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from math import inf
+from typing import Final
+
+from mosaik.errors import CodecError, ConfigError, PermissionDenied
+from mosaik.etcd.status import Code, Status, invalid, invalid_token
+from mosaik.groups.clients.admission import Pass, report_denial
+from mosaik.groups.credential import Credential, claims_codec
+from mosaik.groups.runtime.lifecycle import RunningGroup
+
+#: No transcript of a native link starts so.
+_PURPOSE: Final = b"mosaik etcd token 1"
+#: The most verified tokens that are remembered. The claims in each have at most 2 KiB.
+_MAX_VERIFIED: Final = 1024
+
+
+class Passwords:
+    """The logins of one run of a group. A login is a `Pass` whose proof is its token."""
+
+    def __init__(self, running: RunningGroup) -> None:
+        self._running = running
+        #: By the token's public part, so that the time of a lookup tells nothing about the rest.
+        self._verified: dict[bytes, Pass] = {}
+
+    def log_in(self, name: str, password: str) -> Pass:
+        """Return the login for a credential's name and text. Only the log says why it fails."""
+        config = self._running.config
+        if config.auth or config.keys.accepted[0].is_public:
+            text = (
+                "mosaik: a group that requires tickets, or whose key is from a validator, accepts "
+                "no passwords; use client certificates, with [etcd] client_ca_file"
+            )
+            raise Status(Code.FAILED_PRECONDITION, text)
+        try:
+            return self._check_password(name, password)
+        except PermissionDenied as error:
+            report_denial(self._running, error.reason, error)
+        raise invalid("authentication failed, invalid user ID or password")
+
+    def _check_password(self, name: str, password: str) -> Pass:
+        # No text quotes `name`, because a user may have put the password there.
+        try:
+            credential = Credential.from_secret(password)
+        except ConfigError as error:
+            raise PermissionDenied(f"an etcd password is invalid: {error}", "foreign") from None
+        login = self._verify(self._token(credential))
+        if login is None or not hmac.compare_digest(
+            credential.reveal(), login.key.credential_for(credential.claims).reveal()
+        ):
+            raise PermissionDenied("an etcd password is not from this group's key", "foreign")
+        if name != credential.name:
+            text = f"the credential {credential.name!r} needs its own name as the etcd user"
+            raise PermissionDenied(text, "foreign")
+        if (refusal := self.refusal(login)) is not None:
+            raise refusal
+        return login
+
+    def login_of(self, token: bytes) -> Pass:
+        """Return the login that a token proves, or raise `Status`. It may have a `refusal`."""
+        login = self._verify(token)
+        if login is None:
+            report_denial(self._running, "foreign", "an etcd token is not from this group's key")
+            raise invalid_token()
+        return login
+
+    def refusal(self, login: Pass) -> PermissionDenied | None:
+        """Return why the group no longer accepts a login, or None."""
+        if self._running.config.keys.find(login.key.fingerprint) is None:
+            text = "the key that issued an etcd password is retired. Issue a new credential"
+            return PermissionDenied(text, "expired")
+        return login.refusal(self._running)
+
+    def _token(self, credential: Credential) -> bytes:
+        proof = credential.proof(_PURPOSE + self._running.config.group_id)
+        return urlsafe_b64encode(credential.claims) + b"." + proof.hex().encode()
+
+    def _verify(self, token: bytes) -> Pass | None:
+        public = token.partition(b".")[0]
+        login = self._verified.get(public) or self._derive(public)
+        if login is None or not hmac.compare_digest(token, login.proof):
+            return None
+        self._verified[public] = login
+        if len(self._verified) > _MAX_VERIFIED:
+            del self._verified[next(iter(self._verified))]
+        return login
+
+    def _derive(self, public: bytes) -> Pass | None:
+        """Return the login that a token with this public part would have to prove."""
+        config = self._running.config
+        try:
+            encoded = urlsafe_b64decode(public)
+            claims = claims_codec.decode(encoded)
+        except (ValueError, CodecError):
+            return None
+        issuer = config.keys.find(claims.issuer)
+        # The holder of a credential can compute its token without asking `log_in`.
+        if issuer is None or issuer.is_public or config.auth:
+            return None
+        token = self._token(issuer.credential_for(encoded))
+        return Pass(issuer, token, claims.caller, claims.expires or inf)
