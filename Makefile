@@ -11,6 +11,9 @@ KEY := $(shell cat pyproject.toml constraints.txt | cksum | cut -d' ' -f1)
 USER_STAMP := $(VENV)/.user-$(KEY)
 DEV_STAMP := $(VENV)/.dev-$(KEY)
 DOCS_STAMP := $(VENV)/.docs-$(KEY)
+CLIENTS := .mosaik/etcd-clients
+CLIENTS_STAMP := $(CLIENTS)/.installed
+NODE_CLIENT := $(CLIENTS)/node_modules/etcd3
 
 .DEFAULT_GOAL := help
 .PHONY: help install demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards golden messages soak lock clean
@@ -52,7 +55,7 @@ test-all: $(DEV_STAMP)
 	@$(BIN)/python -m tests.run all $(ARGS)
 
 # A test whose program is missing is skipped, and says how to install it. The files with_*.py run only here.
-test-etcd: $(DEV_STAMP)
+test-etcd: $(DEV_STAMP) $(CLIENTS_STAMP) $(NODE_CLIENT)
 	@$(BIN)/python -m pytest -q -rfEs -o python_files='test_*.py with_*.py' tests/etcd $(ARGS)
 
 # It needs the package index, and the oldest and the newest supported Python on the path.
@@ -127,6 +130,17 @@ $(DEV_STAMP): $(USER_STAMP)
 	@echo "Installing the tools" >&2
 	@$(INSTALL) --group dev
 	@touch $@
+
+$(CLIENTS_STAMP): tests/etcd/tools/requirements.txt
+	@echo "Installing etcd's clients into $(CLIENTS)" >&2
+	@$(PYTHON) -m venv $(CLIENTS)
+	@$(CLIENTS)/bin/python -m pip install --quiet --requirement $<
+	@touch $@
+
+# Without npm, its test is skipped.
+$(NODE_CLIENT): | $(CLIENTS_STAMP)
+	@! command -v npm >/dev/null || npm install --loglevel=error --ignore-scripts --no-audit --no-fund \
+		--prefix $(CLIENTS) etcd3@1.1.2 @grpc/grpc-js@1.14.7
 
 $(DOCS_STAMP): $(USER_STAMP)
 	@echo "Installing the documentation tools" >&2

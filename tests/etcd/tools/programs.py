@@ -14,16 +14,25 @@ from typing import Any, Final
 import httpx
 import pytest
 
+from tests.run import ROOT
+
+#: Where `make test-etcd` installs the clients that cannot share the tests' environment.
+CLIENTS: Final = ROOT / ".mosaik" / "etcd-clients"
 _INSTALL: Final = {
     "etcd": "apt install etcd-server",
     "etcdctl": "apt install etcd-client",
     "initdb": "apt install postgresql",
-    "patroni": "pipx install 'patroni[etcd3,psycopg3]'",
+    "patroni": "make test-etcd installs it",
+    "npm": "apt install npm",
     "kube-apiserver": "conda install -c conda-forge kubernetes-server",
 }
 # Debian keeps PostgreSQL's server programs off the path.
 _PATH: Final = os.pathsep.join(
-    [os.environ.get("PATH", os.defpath), *map(str, Path("/usr/lib/postgresql").glob("*/bin"))]
+    [
+        os.environ.get("PATH", os.defpath),
+        str(CLIENTS / "bin"),
+        *map(str, Path("/usr/lib/postgresql").glob("*/bin")),
+    ]
 )
 #: Without the user's proxies and `ETCDCTL_` settings.
 ENVIRON: Final = {"PATH": _PATH, "ETCDCTL_API": "3"}

@@ -1,0 +1,100 @@
+"""The calls of probes and routine jobs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import GroupKey
+from mosaik.etcd.store import member_id
+from mosaik.machines.key_value import SetQuota
+from tests.etcd.certificates import Authority
+from tests.etcd.support import Failed, GrpcClient, Member, connect, gateway, members
+from tests.etcd.test_tls import DENIED
+from tests.waiting import until
+
+
+async def test_maintenance_under_tls_needs_an_operator(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    key = GroupKey.generate()
+    async with (
+        members(tmp_path, key=key, **authority.server_only()) as (member,),
+        connect(member.address, authority.context(None)) as client,
+    ):
+        calls: dict[str, dict[str, Any]] = {
+            **{name: {} for name in ("UserList", "RoleList", "Defragment", "Hash", "HashKV")},
+            "Alarm": {"action": "DEACTIVATE", "alarm": "NOSPACE"},
+            "MoveLeader": {"targetID": member_id(member.group._running.node.peer)},
+        }
+        for method, fields in calls.items():
+            await client.log_in(key.issue("app", role="write"))
+            with pytest.raises(Failed, match=DENIED):
+                await client.call(method, **fields)
+            await client.log_in(key.issue("admin", role="operator"))
+            await client.call(method, **fields)
+
+
+@pytest.mark.slow
+async def test_move_leader_needs_allow_admin_even_on_loopback(tmp_path: Path) -> None:
+    async with members(tmp_path, allow_admin=False) as (member,), connect(member.address) as client:
+        with pytest.raises(Failed, match=r"^7 .*allow_admin"):
+            await client.call("MoveLeader", targetID=(await client.call("Status")).leader)
+
+
+@pytest.mark.slow
+async def test_move_leader_is_served_by_the_leader_for_a_voter(tmp_path: Path) -> None:
+    async with members(tmp_path, 2) as group:
+        state = group[0].group._running.state
+        old, new = sorted(group, key=lambda it: it.group._running.node.peer != state.leader.value)
+        peer = new.group._running.node.peer
+        async with connect(old.address) as leader, connect(new.address) as follower:
+            with pytest.raises(Failed, match=r"^9 etcdserver: not leader"):
+                await follower.call("MoveLeader", targetID=member_id(peer))
+            with pytest.raises(Failed, match=r"^9 etcdserver: bad leader transferee"):
+                await leader.call("MoveLeader", targetID=1)
+            await leader.call("MoveLeader", targetID=member_id(peer))
+            await until(lambda: state.leader.value == peer)
+
+
+@pytest.mark.slow
+async def test_hash_depends_only_on_the_items_at_its_revision(tmp_path: Path) -> None:
+    hashes = list[int]()
+    for number, value in enumerate([b"1", b"1", b"2"]):
+        async with members(tmp_path / str(number)) as (member,), connect(member.address) as client:
+            await client.call("Put", key=b"\xff", value=value)
+            first = await client.call("HashKV")
+            hashes.append(first.hash)
+            assert (first.header.revision, first.compact_revision) == (2, -1)
+            await client.call("Put", key=b"\0")
+            assert (await client.call("HashKV", revision=2)).hash == first.hash
+            await client.call("Compact", revision=3)
+            second = await client.call("HashKV")
+            assert second.hash != first.hash
+            assert second.compact_revision == 3
+            for revision, text in ((2, "compacted"), (4, "future")):
+                with pytest.raises(Failed, match=text):
+                    await client.call("HashKV", revision=revision)
+    assert hashes[0] == hashes[1] != hashes[2]
+
+
+@pytest.mark.slow
+async def test_alarm_that_still_holds_is_not_disarmed(member: Member, client: GrpcClient) -> None:
+    await client.call("Put", key=b"a", value=bytes(1000))
+    await member.group.execute(SetQuota(100))
+    with pytest.raises(Failed, match=r"^9 .*delete keys"):
+        await client.call("Alarm", action="DEACTIVATE", alarm="NOSPACE")
+    assert (await client.call("Alarm")).alarms
+
+
+@pytest.mark.slow
+async def test_unsupported_call_names_its_command(member: Member, client: GrpcClient) -> None:
+    for method, route, command in (
+        ("Auth/UserAdd", "auth/user/add", "mosaik key issue"),
+        ("Maintenance/Snapshot", "maintenance/snapshot", "mosaik backup"),
+    ):
+        with pytest.raises(Failed, match=f"^12 .*`{command}`"):
+            await client.open(f"/etcdserverpb.{method}").receive()
+        async with gateway(member.address) as http:
+            assert command in (await http.post(f"/v3/{route}")).text

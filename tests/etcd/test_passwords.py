@@ -1,0 +1,293 @@
+"""Credentials as passwords, their tokens, and the limits for clients that have not logged in."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from base64 import urlsafe_b64encode
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+import pytest_asyncio
+import time_machine
+
+from mosaik import Credential, GroupKey
+from mosaik._util.logging import RateLimitedLog
+from mosaik.etcd import call, front, server
+from mosaik.etcd.messages import METHODS
+from mosaik.etcd.passwords import Passwords
+from mosaik.groups.clients import admission
+from mosaik.machines.key_value import Get
+from tests.etcd.certificates import Authority
+from tests.etcd.support import Failed, GrpcClient, Member, connect, members
+from tests.etcd.test_tls import DENIED, revoke
+from tests.groups.bonds.test_admission import DatedValidator
+from tests.waiting import until
+
+KEY = GroupKey.generate()
+APP = KEY.issue("app", role="write", prefixes=["app/"])
+READER = KEY.issue("reader", role="read")
+FAILED = "^3 etcdserver: authentication failed, invalid user ID or password$"
+NO_TOKEN = "^3 etcdserver: user name is empty$"
+INVALID = "^16 etcdserver: invalid auth token$"
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path)
+
+
+@pytest.fixture
+def tls(authority: Authority) -> ssl.SSLContext:
+    return authority.context(None)
+
+
+@pytest_asyncio.fixture
+async def member(tmp_path: Path, authority: Authority) -> AsyncIterator[Member]:
+    async with members(tmp_path, key=KEY, **authority.server_only()) as (member,):
+        yield member
+
+
+@pytest_asyncio.fixture
+async def client(member: Member, tls: ssl.SSLContext) -> AsyncIterator[GrpcClient]:
+    async with connect(member.address, tls) as client:
+        yield client
+
+
+async def test_each_call_has_only_the_rights_of_its_own_token(client: GrpcClient) -> None:
+    await client.log_in(APP)
+    await client.call("Put", key=b"app/a", value=bytes(1 << 20))
+    with pytest.raises(Failed, match=DENIED):
+        await client.call("Range", key=b"other")
+    await client.log_in(READER)
+    await client.call("Range", key=b"other")
+    with pytest.raises(Failed, match=DENIED):
+        await client.call("Put", key=b"app/a")
+    client.metadata.clear()
+    for name, method in METHODS.items():
+        if name != "Authenticate" and not method.path.startswith("/grpc.health"):
+            with pytest.raises(Failed, match=NO_TOKEN):
+                await client.call(name)
+
+
+@pytest.mark.slow
+async def test_gateway_takes_the_token_as_authorization(
+    member: Member, tls: ssl.SSLContext
+) -> None:
+    url = f"https://{member.address}"
+    async with httpx.AsyncClient(base_url=url, verify=tls, trust_env=False) as http:
+        assert (await http.get("/health")).is_success
+        login = {"name": "reader", "password": READER.reveal() + "\n"}
+        token = (await http.post("/v3/auth/authenticate", json=login)).json()["token"]
+        for sent, status in ((token, 200), ("", 400), (token[:-1], 401)):
+            headers = {"Authorization": sent}
+            reply = await http.post("/v3/kv/range", json={"key": "YQ=="}, headers=headers)
+            assert reply.status_code == status
+
+
+async def test_wrong_password_gets_one_answer_and_is_not_logged(
+    client: GrpcClient, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = RateLimitedLog(logging.getLogger("mosaik.groups"), interval=0)
+    monkeypatch.setattr(admission, "_limited_log", log)
+    caplog.set_level(logging.DEBUG, "mosaik")
+    token = await client.log_in(APP)
+    from_token = Credential(APP.claims, bytes.fromhex(token[-64:]), KEY.member_key().peer)
+    foreign = GroupKey.generate().issue("app", role="write")
+    wrong = [token, from_token.reveal(), foreign.reveal(), READER.reveal(), KEY.reveal()]
+    for password in ("", "é", APP.reveal()[:-4], *wrong):
+        for name in ("app", password):
+            with pytest.raises(Failed, match=FAILED):
+                await client.call("Authenticate", name=name, password=password)
+    assert "its own name" in caplog.text
+    assert not [each for each in wrong if each[-40:] in caplog.text]
+
+
+async def test_forged_token_is_invalid(client: GrpcClient) -> None:
+    claims, proof = (await client.log_in(READER)).split(".")
+    raised = urlsafe_b64encode(KEY.issue("reader", role="operator").claims).decode()
+    of_another_group = READER.proof(b"mosaik etcd token 1" + bytes(32)).hex()
+    for token in (
+        f"{raised}.{proof}",
+        f"{claims}.{of_another_group}",
+        claims,
+        ".",
+        "é",
+        "A" * 9000,
+    ):
+        client.metadata["token"] = token
+        with pytest.raises(Failed, match=INVALID):
+            await client.call("Range", key=b"a")
+    await client.log_in(READER)  # It still sends the invalid token, as etcd's Go client does.
+
+
+@pytest.mark.slow
+async def test_token_works_on_every_member_and_after_a_restart(
+    tmp_path: Path, authority: Authority, tls: ssl.SSLContext
+) -> None:
+    token = ""
+    for _ in range(2):
+        async with members(tmp_path, 2, key=KEY, **authority.server_only()) as group:
+            for member in group:
+                async with connect(member.address, tls) as client:
+                    token = client.metadata["token"] = token or await client.log_in(APP)
+                    await client.call("Put", key=b"app/a")
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("end", ["revocation", "expiry", "rotation"])
+async def test_end_of_a_credential_ends_its_streams_and_no_others(
+    member: Member, client: GrpcClient, end: str
+) -> None:
+    new = KEY.successor()
+    await member.group.replace_key(new)
+    lasting = await client.log_in(new.issue("lasting", role="write"))
+    other = await client.watch(key=b"a")
+    brief = KEY.issue("brief", role="write", expires_in=1000)
+    await client.log_in(brief)
+    streams = [client.open("LeaseKeepAlive"), await client.watch(key=b"a")]
+    listed = member.group._running.state.clients.values()
+    assert list(listed) == [("etcd (brief)", 0)]
+    if end == "revocation":
+        await revoke(member, "brief")
+    elif end == "rotation":
+        await member.group.finish_key_rotation()
+    expected = DENIED if end == "revocation" else INVALID
+    with time_machine.travel(time.time() + (2000 if end == "expiry" else 0)):
+        with pytest.raises(Failed, match=expected):
+            await client.call("Put", key=b"a")
+        for stream in streams:
+            with pytest.raises(Failed, match=expected):
+                await stream.receive()
+        with pytest.raises(Failed, match=FAILED):
+            await client.log_in(brief)
+    assert list(listed) == [("etcd (lasting)", 1)]
+    client.metadata["token"] = lasting
+    await client.call("Put", key=b"a", value=b"later")
+    assert (await other.receive()).events[0].kv.value == b"later"
+
+
+@pytest.mark.slow
+async def test_write_that_is_completed_after_the_expiry_is_not_applied(
+    member: Member, client: GrpcClient
+) -> None:
+    await client.log_in(KEY.issue("brief", role="write", expires_in=1000))
+    put = client.open("Put")
+    await client.call("Status")
+    with time_machine.travel(time.time() + 2000):
+        await put.send(key=b"a")
+        with pytest.raises(Failed, match=INVALID):
+            await put.receive()
+    assert await member.group.query(Get("a")) is None
+
+
+@pytest.mark.slow
+async def test_expiry_during_a_write_does_not_invite_a_repeat(
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await client.log_in(KEY.issue("brief", role="write", expires_in=1000))
+    requests = member.group._running.requests
+    execute = requests.execute_in_session
+    with time_machine.travel(time.time()) as clock:
+
+        def execute_late(*arguments: Any) -> Any:
+            clock.shift(2000)
+            return execute(*arguments)
+
+        monkeypatch.setattr(requests, "execute_in_session", execute_late)
+        with pytest.raises(Failed, match=r"^14 etcdserver: request timed out"):
+            await client.call("Put", key=b"a")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_tickets", [True, False])
+async def test_group_with_tickets_or_a_public_key_accepts_no_password_or_token(
+    tmp_path: Path, authority: Authority, tls: ssl.SSLContext, has_tickets: bool
+) -> None:
+    key = KEY if has_tickets else GroupKey.from_validator(DatedValidator())
+    credential = GroupKey(key._secret).issue("app", role="write")
+    validator = DatedValidator() if has_tickets else None
+    async with (
+        members(tmp_path, key=key, validator=validator, **authority.server_only()) as (member,),
+        connect(member.address, tls) as client,
+    ):
+        with pytest.raises(Failed, match=r"^9 .* accepts no passwords"):
+            await client.log_in(credential)
+        client.metadata["token"] = Passwords(member.group._running)._token(credential).decode()
+        with pytest.raises(Failed, match=INVALID):
+            await client.call("Put", key=b"a")
+
+
+@pytest.mark.slow
+async def test_token_replaces_the_rights_of_a_certificate_but_not_its_revocation(
+    tmp_path: Path, authority: Authority
+) -> None:
+    async with (
+        members(tmp_path, key=KEY, **authority.settings()) as (member,),
+        connect(member.address, authority.context("writer")) as client,
+    ):
+        with pytest.raises(Failed, match=r"^9 etcdserver: authentication is not enabled"):
+            await client.call("Authenticate", name="root", password="of an etcd")
+        await client.log_in(READER)
+        with pytest.raises(Failed, match=DENIED):
+            await client.call("Put", key=b"a")
+        await revoke(member, "writer")
+        with pytest.raises(Failed, match=DENIED):
+            await client.call("Range", key=b"a")
+
+
+@pytest.mark.slow
+async def test_stranger_gives_way_to_a_new_connection(
+    member: Member, client: GrpcClient, tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "MAX_CONNECTIONS", 2)
+    await client.log_in(APP)
+    async with connect(member.address, tls) as stranger:
+        waiting = stranger.open("Authenticate")
+        await until(lambda: member.front.budget.calls)
+        async with connect(member.address, tls) as newcomer:
+            await newcomer.log_in(READER)
+        with pytest.raises(Failed, match=r"stopped|closed"):
+            await waiting.receive()
+    await client.call("Status")
+
+
+@pytest.mark.slow
+async def test_calls_of_strangers_are_few_small_and_ended_first(
+    member: Member, client: GrpcClient, tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(front, "MAX_STRANGER_CALLS", 2)
+    await client.log_in(READER)
+    await client.watch(key=b"a")
+    async with connect(member.address, tls) as stranger:
+        first, second, third = (stranger.open("Authenticate") for _ in range(3))
+        with pytest.raises(Failed, match="too many calls"):
+            await first.receive()
+        await second.send(password="x" * 10_000)
+        with pytest.raises(Failed, match="too large"):
+            await second.receive()
+        monkeypatch.setattr(call, "MAX_HELD_BYTES", member.front.budget.held)
+        await third.send_bytes(b"\0")
+        with pytest.raises(Failed, match=r"^8 "):
+            await third.receive()
+
+
+@pytest.mark.slow
+async def test_only_strangers_wait_for_their_budget(
+    member: Member, client: GrpcClient, tls: ssl.SSLContext
+) -> None:
+    port = member.network._started().etcd
+    assert port is not None
+    await client.log_in(APP)
+    assert port._strangers._repaid_at > float("-inf")
+    await client.call("Status")
+    port._strangers.charge(1000)
+    async with connect(member.address, tls) as stranger:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(stranger.log_in(APP), 0.3)
+        await client.call("Put", key=b"app/a")
