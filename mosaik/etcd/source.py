@@ -15,7 +15,7 @@ from mosaik.machines.key_value.requests import ImportedLease
 try:
     import grpc
 
-    from mosaik.etcd.messages import METHODS, Message, Method, pb
+    from mosaik.etcd.messages import METHODS, Message, Method
 except ImportError as error:
     raise ConfigError(
         f"an import needs {error.name}; to add it: pip install 'mosaik-raft[etcd]'"
@@ -27,9 +27,6 @@ _MAX_PAGE_KEYS: Final = 4096
 _MAX_REPLY_BYTES: Final = 32 << 20
 #: Seconds to wait for one reply.
 _TIMEOUT: Final = 30.0
-_AUTHENTICATE: Final = Method(
-    "/etcdserverpb.Auth/Authenticate", pb.AuthenticateRequest, pb.AuthenticateResponse, (), False
-)
 #: etcd has no common status code for these.
 _DENIALS: Final = ("permission denied", "user name is empty", "authentication failed", "auth token")
 
@@ -107,7 +104,9 @@ class Source:
 
     async def _authenticate(self) -> None:
         if name := self._login.user:
-            reply = await self._send(_AUTHENTICATE, (), name=name, password=self._login.password)
+            reply = await self._send(
+                METHODS["Authenticate"], (), name=name, password=self._login.password
+            )
             self._metadata = (("token", reply.token),) if reply.token else ()
 
     async def _call(self, method: Method, **fields: Any) -> Message:
@@ -125,7 +124,7 @@ class Source:
             return await call(method.request(**fields), metadata=metadata, timeout=_TIMEOUT)
         except grpc.aio.AioRpcError as error:
             code, details = error.code(), error.details() or ""
-        if method is _AUTHENTICATE and "authentication is not enabled" in details:
+        if method is METHODS["Authenticate"] and "authentication is not enabled" in details:
             return method.response()
         failure = f"cannot read etcd at {self._url}: {details}"
         if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
