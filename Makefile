@@ -131,14 +131,17 @@ $(DEV_STAMP): $(USER_STAMP)
 	@$(INSTALL) --group dev
 	@touch $@
 
-$(CLIENTS_STAMP): tests/etcd/tools/requirements.txt
+# Under root, Patroni runs as nobody, who cannot reach a Python in root's home. So the system's is preferred.
+$(CLIENTS_STAMP): tests/etcd/tools/requirements.txt | $(USER_STAMP)
 	@echo "Installing etcd's clients into $(CLIENTS)" >&2
-	@$(PYTHON) -m venv $(CLIENTS)
-	@$(CLIENTS)/bin/python -m pip install --quiet --requirement $<
+	@python=/usr/bin/python3; \
+		$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || python=$(PYTHON); \
+		$$python -m venv --clear --without-pip $(CLIENTS)
+	@$(BIN)/python -m pip --python $(CLIENTS)/bin/python install --quiet --requirement $<
 	@touch $@
 
 # Without npm, its test is skipped.
-$(NODE_CLIENT): | $(CLIENTS_STAMP)
+$(NODE_CLIENT): $(CLIENTS_STAMP)
 	@! command -v npm >/dev/null || npm install --loglevel=error --ignore-scripts --no-audit --no-fund \
 		--prefix $(CLIENTS) etcd3@1.1.2 @grpc/grpc-js@1.14.7
 

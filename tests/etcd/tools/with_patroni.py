@@ -69,6 +69,14 @@ async def leader_key(address: str) -> Any:
     return reply.json()["kvs"][0]
 
 
+@pytest.fixture(autouse=True)
+async def patroni_is_reachable() -> None:
+    try:
+        await output_of("patroni", "--version", cwd="/", **USER)
+    except PermissionError:
+        pytest.skip("the user nobody cannot run patroni: run the tests as another user than root")
+
+
 @pytest.fixture
 def directory() -> Iterator[Path]:
     """A directory that `USER` can reach, unlike pytest's."""
