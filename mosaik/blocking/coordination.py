@@ -235,6 +235,8 @@ class KV(Handle[aio.KV]):
     compact = waits(aio.KV.compact)
     usage = waits(aio.KV.usage)
     set_quota = waits(aio.KV.set_quota)
+    set_history = waits(aio.KV.set_history)
+    revoke_lease = waits(aio.KV.revoke_lease)
     lease_info = waits(aio.KV.lease_info)
 
     def items(self, prefix: str = "", *, revision: int = 0) -> Generator[aio.Item]:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from mosaik.coordination.lease import Lease
-from mosaik.coordination.ranges import finish_outcome, finish_page
+from mosaik.coordination.ranges import finish_outcome, read_whole
 from mosaik.coordination.target import (
     Target,
     check_target,
@@ -24,6 +25,7 @@ from mosaik.machines.key_value import (
     Compact,
     Condition,
     Delete,
+    ForceRevoke,
     Get,
     GetLease,
     GetRevision,
@@ -37,6 +39,8 @@ from mosaik.machines.key_value import (
     Page,
     Put,
     Range,
+    ReadTransaction,
+    SetHistory,
     SetQuota,
     Transaction,
     Usage,
@@ -79,7 +83,7 @@ class KV:
 
     async def read(self, request: Range) -> Page:
         """Read a range of keys at one revision, however large it is. See `Range` for the options."""
-        return await finish_page(self._read_rest, await self._step(request))
+        return await read_whole(partial(self._step, request), self._read_rest)
 
     async def count(self, prefix: str = "") -> int:
         """Return the number of keys with a prefix."""
@@ -187,6 +191,7 @@ class KV:
         """Run several operations atomically. All their changes take one revision.
 
         Each argument may have 128 entries. Together they may have 4 MiB of keys and values.
+        Without a put or a delete in any branch, it is a linearizable read and takes no log entry.
 
         Args:
             when: Conditions, such as ``Key("a").value == b"1"`` or ``LeaseIsAlive(lease.id)``.
@@ -201,6 +206,9 @@ class KV:
                 not be read afterwards.
         """
         command = Transaction(tuple(when), tuple(then), tuple(otherwise))
+        if command.is_read_only:
+            request = ReadTransaction(command)
+            return await read_whole(lambda: query(self._target, request), self._read_rest)
         outcome = await execute(self._target, command)
         try:
             return await finish_outcome(self._read_rest, outcome)
@@ -219,6 +227,26 @@ class KV:
     async def set_quota(self, max_bytes: int) -> None:
         """Set the size from which the store refuses to grow, on all members. 0 removes the limit."""
         await execute(self._target, SetQuota(max_bytes))
+
+    async def set_history(
+        self, *, max_bytes: int | None = None, max_events: int | None = None
+    ) -> None:
+        """Set how much history all members keep in memory. A credential needs the role operator.
+
+        None leaves a limit as it is, and 0 returns to that of the `KeyValue` constructor.
+
+        Args:
+            max_bytes: The bytes of the events' keys, values and previous values.
+            max_events: The number of events, up to 1,000,000.
+        """
+        await execute(self._target, SetHistory(max_bytes, max_events))
+
+    async def revoke_lease(self, id: int) -> bool:
+        """End any client's lease, and return whether it was alive. A credential needs the role operator.
+
+        That deletes its keys and releases its lock at once. Its holder learns of it at its next renewal.
+        """
+        return await execute(self._target, ForceRevoke(id))
 
     async def lease_info(self, id: int) -> LeaseInfo | None:
         """Return the remaining time and the keys of any lease, or None if it has ended."""

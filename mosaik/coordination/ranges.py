@@ -4,12 +4,31 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from heapq import merge
 from itertools import chain, islice
+from typing import Final, TypeVar, cast
 
-from mosaik.machines.key_value import Item, Outcome, Page, Range
+from mosaik.machines.key_value import Item, KeyValueRejected, Outcome, Page, Range
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
 from mosaik.machines.key_value.ranges import without_values
 
 Read = Callable[[Range], Awaitable[Page]]
+R = TypeVar("R", bound=Page | Outcome)
+
+_MAX_RESTARTS: Final = 2
+
+
+async def read_whole(start: Callable[[], Awaitable[R]], read: Read) -> R:
+    """Run a query and finish it. Start again if its revision is lost, as when another member takes over."""
+    restarts = 0
+    while True:
+        first = await start()
+        try:
+            if isinstance(first, Page):
+                return cast("R", await finish_page(read, first))
+            return cast("R", await finish_outcome(read, first))
+        except KeyValueRejected as error:
+            if error.reason != "compacted" or restarts == _MAX_RESTARTS:
+                raise
+        restarts += 1
 
 
 async def finish_page(read: Read, page: Page) -> Page:

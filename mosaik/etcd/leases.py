@@ -10,10 +10,10 @@ from contextlib import suppress
 from math import ceil
 from typing import Final
 
-from mosaik.errors import MosaikError
+from mosaik.errors import MosaikError, PermissionDenied
 from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields
-from mosaik.etcd.kv import in_steps, key_of, read_range
+from mosaik.etcd.kv import in_steps, key_of, read
 from mosaik.etcd.messages import Message
 from mosaik.etcd.status import Code, Status, rejection
 from mosaik.etcd.store import Store
@@ -21,6 +21,7 @@ from mosaik.etcd.watch import Hub, Subscription
 from mosaik.machines.key_value import (
     Compare,
     Delete,
+    ForceRevoke,
     Get,
     GetLease,
     GetLeases,
@@ -51,7 +52,12 @@ async def serve_grant(store: Store, call: Call, request: Message) -> Fields:
 
 async def serve_revoke(store: Store, call: Call, request: Message) -> Fields:
     """Serve LeaseRevoke."""
-    if not (await store.execute(call, Revoke(request.ID))).result:
+    revoking = store.execute(call, Revoke(request.ID))
+    try:
+        applied = await revoking
+    except PermissionDenied:  # The lease is another's, which only an operator may end.
+        applied = await store.execute(call, ForceRevoke(request.ID))
+    if not applied.result:
         raise rejection("lease_not_found")
     return {"header": store.header()}
 
@@ -75,14 +81,19 @@ async def serve_keep_alive(store: Store, call: Call) -> None:
 async def serve_time_to_live(store: Store, call: Call, request: Message) -> Fields:
     """Serve LeaseTimeToLive."""
     id, keys = request.ID, list[str]()
-    lease = await store.query(call, GetLease(id, after="" if request.keys else None))
-    while lease is not None and lease.more:
+    lease = await store.query(call, GetLease(id))
+    while request.keys and (
+        lease := await store.read_local(GetLease(id, keys[-1] if keys else ""))
+    ):
+        for key in lease.keys:
+            store.check(call, Get(key))
         keys += lease.keys
+        if not lease.more:
+            break
         await call.budget.pause()
-        lease = await store.read_local(GetLease(id, after=keys[-1]))
     if lease is None:
         return {"header": store.header(), "ID": id, "TTL": -1}
-    steps = in_steps([*keys, *lease.keys], key_to_bytes, len)
+    steps = in_steps(keys, key_to_bytes, len)
     times = {"TTL": int(lease.remaining), "grantedTTL": ceil(lease.ttl)}
     return {"header": store.header(), "ID": id, **times, "keys": steps}
 
@@ -118,7 +129,7 @@ async def serve_lock(hub: Hub, store: Store, call: Call, request: Message) -> Fi
         max_create_revision=own.create_revision - 1,
     )
     try:
-        while (page := await read_range(store, call, before)).items:
+        while (page := await read(store, call, before)).items:
             await _wait_for_change(hub, call, page.items[0].key, page.revision)
         current = await store.query(call, Get(key))
     except BaseException:

@@ -7,7 +7,7 @@ from zlib import crc32
 from mosaik.errors import GroupError
 from mosaik.etcd.call import Call, log
 from mosaik.etcd.encoding import Fields
-from mosaik.etcd.kv import read_range
+from mosaik.etcd.kv import read
 from mosaik.etcd.messages import Message, pb
 from mosaik.etcd.status import Code, Status
 from mosaik.etcd.store import Store, member_id
@@ -66,7 +66,7 @@ async def _hash(store: Store, call: Call, revision: int) -> Fields:
     query = Range.prefix("", revision=revision)
     if revision > store.revision:  # The client may have it from a member that is ahead.
         await store.query(call, GetRevision())
-    page = await read_range(store, call, query, is_strong=False)
+    page = await read(store, call, query, is_strong=False)
     checksum = crc32(b"mosaik")  # JSON would omit the 0 of an empty store.
     for item in page.items:
         key = key_to_bytes(item.key)

@@ -117,7 +117,8 @@ class Internals(NamedTuple):
         set_query_context: Receives the function that returns the context for a query. A `Machine`
             gets it through `Runner.join` instead.
         authorize: Raises `PermissionDenied` for a command, query or event request that a caller may
-            not make, although its role allows that kind of request. It does not read the state.
+            not make, although its role allows that kind of request. It reads the state only for a query,
+            which must then run at once.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
             cannot be rejected and return an atom. It returns their results.
         state_layout: Describes what the bytes of a snapshot depend on, besides the state and the

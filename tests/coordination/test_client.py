@@ -130,9 +130,9 @@ async def test_watchers_that_resume_at_once_are_served_over_several_turns(
 ) -> None:
     read, scanned = EventHistory.read, [0]
 
-    def count(self: EventHistory, request: EventRequest, since: int) -> EventPage:
+    def count(self: EventHistory, request: EventRequest, since: int, scope: Any) -> EventPage:
         scanned[-1] += self.count_after(since)
-        return read(self, request, since)
+        return read(self, request, since, scope)
 
     monkeypatch.setattr(EventHistory, "read", count)
     async with member(KeyValue()) as node:

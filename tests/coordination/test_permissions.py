@@ -5,29 +5,40 @@ from __future__ import annotations
 import asyncio
 from typing import Any, get_args
 
+import msgspec
 import pytest
 
 from mosaik import PermissionDenied
 from mosaik.coordination import KV, Lock
+from mosaik.errors import MosaikError
 from mosaik.groups.clients.wire import Kind
 from mosaik.machines import ApplyContext, KeyValue
 from mosaik.machines.events import INTERNAL, EventRequest
 from mosaik.machines.key_value import requests as kv
 from mosaik.machines.key_value.leases import grant_key, lock_prefix
-from mosaik.machines.key_value.permissions import authorize
 from mosaik.machines.key_value.ranges import Range
+from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.access import Caller
 from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from tests.client.member import KEY, member
-from tests.client.test_credentials import OPS, OTHER, WEB, ask, is_denial
+from tests.client.test_credentials import OPS, OTHER, READER, WEB, ask, is_denial
 from tests.client.test_limits import raw_link
 from tests.waiting import until
 
 LIMITED = KEY.issue("limited", role="write", prefixes=["a/", "é/"])
 CALLER = Caller("limited", "write", (b"a/", "é/".encode()))
 COMMANDS = Codec[Any](KeyValue().command_type)
+
+
+def authorize(caller: Caller, request: object) -> None:
+    machine = KeyValue()
+    for lease, key in enumerate(["B", "a/1"], 1):
+        for command in (kv.Grant(5, id=lease), kv.Put(key, b"", lease=lease)):
+            machine.apply(command, ApplyContext(Cursor(1, 1), 0, b""))
+    internals_of(machine).authorize(caller, request)
+
 
 INSIDE = [
     kv.Put("a/", b""),
@@ -42,6 +53,8 @@ INSIDE = [
     kv.GetLock("a/lock"),
     kv.GetClaimants("a/"),
     kv.GetLease(1),
+    kv.GetLease(2, after=""),
+    kv.ReadTransaction(kv.Transaction(then=(Range("a/1"),))),
     EventRequest("a/"),
     EventRequest("a/1", prefix=False),
     EventRequest(lock_prefix("a/lock")),
@@ -67,6 +80,9 @@ OUTSIDE = [
     kv.GetLock("b/lock"),
     kv.GetClaimants("a"),
     kv.GetLease(1, after=""),
+    kv.GetLease(1, after="a/"),
+    kv.ReadTransaction(kv.Transaction(otherwise=(Range("b"),))),
+    *(kv.SetHistory(1), kv.ForceRevoke(2)),
     kv.GetLeases(),
     EventRequest(""),
     EventRequest("a"),
@@ -172,3 +188,28 @@ async def test_client_within_its_prefixes_closes_its_session_without_a_refusal()
         async with node.client(KeyValue(), key=LIMITED) as client:
             await KV(client).put("a/1", b"")
         assert not (await node.group.inspect()).activity.counters.denied_insufficient
+
+
+async def test_reader_may_send_a_transaction_only_if_no_branch_writes() -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue(), key=READER) as client:
+        await KV(node.group).put("a", b"")
+        assert (await KV(client).transaction(then=[Range("a")])).get("a")
+        hidden = kv.Transaction(then=(kv.Transaction(otherwise=(kv.Delete("a"),)),))
+        with pytest.raises(PermissionDenied):
+            await KV(client).transaction(then=[hidden])
+        forged = msgspec.msgpack.encode(["ReadTransaction", hidden])
+        with pytest.raises(MosaikError, match="cannot put or delete"):
+            Codec[Any](KeyValue().query_type).decode(forged)
+
+
+async def test_only_an_operator_revokes_any_lease_or_sets_the_history() -> None:
+    async with (
+        member(KeyValue()) as node,
+        node.client(KeyValue(), key=WEB) as web,
+        node.client(KeyValue(), key=OPS) as operator,
+    ):
+        await node.group.execute(kv.Grant(100, id=7))
+        for call in (KV(web).revoke_lease(7), KV(web).set_history(max_events=1)):
+            with pytest.raises(PermissionDenied, match="operator"):
+                await call
+        assert await KV(operator).revoke_lease(7)

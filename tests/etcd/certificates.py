@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 CLIENTS = {
     "reader": {"role": "read"},
     "writer": {"role": "write"},
+    "operator": {"role": "operator"},
     "app": {"role": "write", "prefixes": ["app/"]},
 }
 

@@ -209,7 +209,7 @@ async def test_closed_connections_release_their_calls(member: Member) -> None:
     await until(lambda: member.front.budget.held == 0)
     assert member.front._served is not None
     hub = member.front._served[1]
-    await until(lambda: not hub.count and not hub.idle)
+    await until(lambda: not hub.watches and not hub.idle)
 
 
 async def test_watch_that_offers_an_upgrade_ends_with_its_connection(member: Member) -> None:

@@ -14,7 +14,7 @@ import pytest_asyncio
 from mosaik import ConfigError, Network
 from mosaik.config import Config
 from mosaik.groups.results import Watch
-from mosaik.machines.key_value import Get
+from mosaik.machines.key_value import Get, Put
 from mosaik.primitives.access import Access
 from tests.etcd.certificates import Authority
 from tests.etcd.support import Failed, Member, connect, members
@@ -225,3 +225,22 @@ async def test_incomplete_tls_settings_are_refused(
     settings = {f"etcd.{name}": value for name, value in (authority.settings() | change).items()}
     with pytest.raises(ConfigError, match=expected):
         await Network("front", etcd="127.0.0.1:0", config=Config.load(arguments=settings)).start()
+
+
+async def test_reader_transacts_writer_lists_its_lease_and_operator_revokes_it(
+    member: Member, authority: Authority
+) -> None:
+    async with (
+        connect(member.address, authority.context("reader")) as reader,
+        connect(member.address, authority.context("app")) as app,
+        connect(member.address, authority.context("operator")) as operator,
+    ):
+        assert (await reader.call("Txn", success=[{"request_range": {"key": b"a"}}])).succeeded
+        await app.call("LeaseGrant", ID=7, TTL=60)
+        await app.call("Put", key=b"app/a", lease=7)
+        assert (await app.call("LeaseTimeToLive", ID=7, keys=True)).keys == [b"app/a"]
+        await member.group.execute(Put("secret", b"", lease=7))
+        with pytest.raises(Failed, match=DENIED):
+            await app.call("LeaseTimeToLive", ID=7, keys=True)
+        await operator.call("LeaseRevoke", ID=7)
+        assert await member.group.query(Get("app/a")) is None

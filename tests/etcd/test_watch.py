@@ -37,8 +37,9 @@ async def test_watch_that_is_not_read_holds_one_reply_and_loses_nothing(
 
 
 async def test_watch_that_falls_behind_a_compaction_is_canceled(
-    member: Member, client: GrpcClient
+    member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("mosaik.machines.holds.HOLD_SECONDS", 0)
     slow = await client.watch(**ALL)
     slow.is_reading = False
     await member.group.execute(Put("large", bytes(100_000)))
@@ -66,9 +67,9 @@ async def test_watch_is_not_scanned_for_other_keys(
     watches = [await client.watch(key=b"%d/" % n, range_end=b"%d0" % n) for n in range(20)]
     scans, events = list[str](), Store.events
 
-    def count(store: Store, prefix: str, since: int, skip: int, *, details: bool) -> object:
+    def count(store: Store, prefix: str, since: int, skip: int, **options: Any) -> object:
         scans.append(prefix)
-        return events(store, prefix, since, skip, details=details)
+        return events(store, prefix, since, skip, **options)
 
     monkeypatch.setattr(Store, "events", count)
     await client.call("Put", key=b"7/a")

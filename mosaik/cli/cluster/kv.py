@@ -24,7 +24,7 @@ from mosaik.cli.output import (
 from mosaik.client import Client
 from mosaik.coordination import KV
 from mosaik.errors import QueryOffline
-from mosaik.machines.key_value.limits import MAX_VALUE_BYTES
+from mosaik.machines.key_value.limits import MAX_HISTORY_EVENTS, MAX_VALUE_BYTES
 from mosaik.machines.key_value.requests import GetClaimants
 
 _prefix_option: Final = click.option(
@@ -173,6 +173,28 @@ async def quota(client: Client[Any, Any, Any], size: int | None, as_json: bool) 
     usage = await KV(client).usage()
     limit = format_size(usage.quota) if usage.quota else "none"
     text = f"{usage.keys:,} keys, size {format_size(usage.size)}, quota {limit}"
+    print_result(asdict(usage), text, as_json=as_json)
+
+
+@kv.command()
+@with_client
+@click.argument("size", required=False, callback=_parse_size)
+@click.option(
+    "--events", type=click.IntRange(0, MAX_HISTORY_EVENTS), help="Keep at most this many events."
+)
+@json_option
+async def history(
+    client: Client[Any, Any, Any], size: int | None, events: int | None, as_json: bool
+) -> None:
+    """Print the limits of the history. With SIZE, such as 64MiB, or --events, set them first.
+
+    Every member keeps the history in memory, for watches and for reads of the past. 0 restores a default.
+    """
+    if size is not None or events is not None:
+        await KV(client).set_history(max_bytes=size, max_events=events)
+    usage = await KV(client).usage()
+    limits = f"{format_size(usage.history_bytes)} and {usage.history_events:,} events"
+    text = f"keeps up to {limits}, now from revision {usage.oldest} on"
     print_result(asdict(usage), text, as_json=as_json)
 
 

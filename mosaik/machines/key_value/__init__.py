@@ -13,6 +13,7 @@ from mosaik.machines.key_value.requests import Compact as Compact
 from mosaik.machines.key_value.requests import Compare as Compare
 from mosaik.machines.key_value.requests import Condition as Condition
 from mosaik.machines.key_value.requests import Delete as Delete
+from mosaik.machines.key_value.requests import ForceRevoke as ForceRevoke
 from mosaik.machines.key_value.requests import Get as Get
 from mosaik.machines.key_value.requests import GetClaim as GetClaim
 from mosaik.machines.key_value.requests import GetLease as GetLease
@@ -24,8 +25,10 @@ from mosaik.machines.key_value.requests import Grant as Grant
 from mosaik.machines.key_value.requests import LeaseIsAlive as LeaseIsAlive
 from mosaik.machines.key_value.requests import Operation as Operation
 from mosaik.machines.key_value.requests import Put as Put
+from mosaik.machines.key_value.requests import ReadTransaction as ReadTransaction
 from mosaik.machines.key_value.requests import Renew as Renew
 from mosaik.machines.key_value.requests import Revoke as Revoke
+from mosaik.machines.key_value.requests import SetHistory as SetHistory
 from mosaik.machines.key_value.requests import SetQuota as SetQuota
 from mosaik.machines.key_value.requests import Transaction as Transaction
 from mosaik.machines.key_value.results import Claim as Claim

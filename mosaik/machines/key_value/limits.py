@@ -19,6 +19,8 @@ MAX_TRANSACTION_BYTES: Final = 4 << 20
 #: The most keys that its conditions examine. Every replica takes about 50 ms for them, in one step.
 MAX_COMPARED_KEYS: Final = 200_000
 MAX_PAGE_ITEMS: Final = 1000
+#: The most events that a history can be set to keep. A step of a read of the past may scan them all.
+MAX_HISTORY_EVENTS: Final = 1_000_000
 #: The range of a time to live, in seconds.
 MIN_TTL: Final = 0.1
 MAX_TTL: Final = 9_000_000_000

@@ -1,6 +1,7 @@
 """`KeyValue`, a key-value store with revisions, transactions, leases and locks."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Final, assert_never
 
 from blake3 import blake3
@@ -19,6 +20,7 @@ from mosaik.machines.key_value.requests import (
     Delete,
     Expire,
     FinishImport,
+    ForceRevoke,
     Get,
     GetClaim,
     GetClaimants,
@@ -32,8 +34,10 @@ from mosaik.machines.key_value.requests import (
     KeyValueQuery,
     Put,
     ReadImport,
+    ReadTransaction,
     Renew,
     Revoke,
+    SetHistory,
     SetQuota,
     Transaction,
     Version1Command,
@@ -92,7 +96,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         history_events: The events to keep for watchers and for reads at an old revision.
         history_bytes: The bytes of their keys and values to keep. By default, as many as the
             store holds, but between 4 and 16 MiB. Both limits are part of the signature, so all
-            members and clients must pass the same values.
+            members and clients must pass the same values. `KV.set_history` overrides them in a
+            running group, whose id stays.
     """
 
     def __init__(self, *, history_events: int = 100_000, history_bytes: int | None = None) -> None:
@@ -130,7 +135,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             event_history=store.history,
             leader_timers=store.leases.timers,
             set_query_context=self._clock.connect,
-            authorize=authorize,
+            authorize=partial(authorize, store),
             apply_plain=store.apply_plain if type(self).apply is KeyValue.apply else None,
             typed_results=TypedResults(Item | Page | Outcome, are_exact),
         )
@@ -146,8 +151,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
         return self._store.usage()
 
     def signature(self) -> Digest:
-        history = self._store.history
-        limits = f"{history.max_events}/{history.min_bytes}/{history.max_bytes}"
+        limits = "/".join(map(str, self._store.history.default_limits))
         return Digest(f"mosaik.machines.KeyValue/{limits}")
 
     def apply(self, command: KeyValueCommand, context: ApplyContext) -> KeyValueResult:
@@ -178,6 +182,9 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             case SetQuota():
                 store.quota = command.max_bytes
                 return None
+            case SetHistory():
+                store.set_history(command)
+                return None
             case Grant():
                 store.require_room()
                 return store.leases.grant(command.ttl, context, command.id)
@@ -191,7 +198,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 return store.leases.acquire(command, context)
             case Withdraw():
                 return store.revoke(store.leases.by_nonce.get(command.nonce, 0))
-            case Revoke():
+            case Revoke() | ForceRevoke():
                 return store.revoke(command.lease)
             case Expire():
                 if is_valid := store.leases.is_valid(command, at):
@@ -220,6 +227,8 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
                 return store.items.get(query.key)
             case Range():
                 return read(store, query)
+            case ReadTransaction():
+                return apply_transaction(store, query.transaction, None)
             case GetUsage():
                 return store.usage()
             case GetLease():

@@ -1,6 +1,6 @@
 """What a credential may do in a `KeyValue` store, beyond what its role says.
 
-`authorize` needs no state, so the member that receives a request calls it. A request that it does not
+The member that receives a request calls `authorize`. A request that it does not
 list is refused to a caller with prefixes. `require_owner` runs on every replica, as part of a command.
 """
 
@@ -9,9 +9,10 @@ from typing import Final
 from mosaik.errors import PermissionDenied
 from mosaik.machines.events import INTERNAL, EventRequest
 from mosaik.machines.key_value import requests
-from mosaik.machines.key_value.keys import bounds_of, key_from_bytes, prefix_range
+from mosaik.machines.key_value.keys import bounds_of, key_from_bytes, key_to_bytes, prefix_range
 from mosaik.machines.key_value.leases import IMPORTED, LeaseTable
 from mosaik.machines.key_value.ranges import Range
+from mosaik.machines.key_value.store import Store
 from mosaik.primitives.access import Caller
 
 #: The requests that neither name nor return a key. None stands for the closing of a session.
@@ -20,25 +21,31 @@ _KEYLESS: Final = (
     *(requests.Grant, requests.Renew, requests.Revoke, requests.Withdraw, requests.LeaseIsAlive),
     *(requests.GetClaim, requests.GetRevision, requests.GetUsage, requests.Transaction),
 )
+_FOR_OPERATORS: Final[dict[type, str]] = {
+    requests.SetQuota: "a quota",
+    requests.SetHistory: "the size of the history",
+    requests.ForceRevoke: "revoking the lease of another",
+    **dict.fromkeys(requests.ImportRequest.__subclasses__(), "an import"),
+}
 
 
-def authorize(caller: Caller, request: object) -> None:
+def authorize(store: Store, caller: Caller, request: object) -> None:
     """Raise `PermissionDenied` unless the caller may make a request; see `Internals.authorize`."""
-    if isinstance(request, requests.SetQuota) and (denial := caller.lacks("operator", "a quota")):
-        raise denial
-    if isinstance(request, requests.ImportRequest) and (
-        denial := caller.lacks("operator", "an import")
-    ):
+    action = _FOR_OPERATORS.get(type(request))
+    if action and (denial := caller.lacks("operator", action)):
         raise denial
     if not caller.prefixes:
         return
     prefixes = list(map(key_from_bytes, caller.prefixes))
     allowed = [bounds_of(*prefix_range(prefix)) for prefix in prefixes]
     for part in _parts_of(request):
-        if isinstance(part, _KEYLESS) or (
-            isinstance(part, requests.GetLease) and part.after is None
-        ):
+        if isinstance(part, _KEYLESS):
             continue
+        if isinstance(part, requests.GetLease):
+            # All keys count, or a caller could find the name of one by varying `after`.
+            keys = () if part.after is None else store.keys_of(part.lease)
+            if all(key_to_bytes(key).startswith(caller.prefixes) for key in keys):
+                continue
         start, end = _range_of(part)
         low, high = bounds_of(start, end)
         if not any(first <= low and high <= last for first, last in allowed):
@@ -47,6 +54,8 @@ def authorize(caller: Caller, request: object) -> None:
 
 
 def _parts_of(request: object) -> list[object]:
+    if isinstance(request, requests.ReadTransaction):
+        request = request.transaction
     return [*request.parts()] if isinstance(request, requests.Transaction) else [request]
 
 
@@ -84,5 +93,5 @@ def require_owner(leases: LeaseTable, command: object, caller: str) -> None:
                 continue
             raise PermissionDenied(
                 f"not permitted: lease {record.id} does not belong to the credential {caller!r}. "
-                "Use a lease of your own, or the group key"
+                "Use a lease of your own, or the group key. An operator can end it with KV.revoke_lease"
             )

@@ -4,7 +4,8 @@ Theory of operation
 -------------------
 A step examines up to 1,000 keys, so it never stalls the event loop. If keys remain, its `Page` has the
 request for the ``rest``, which names the position in the history at which the first step read. All steps
-therefore see one state, on any member, and members keep nothing between them.
+therefore see one state, on any member. The member that has answered a step holds what the next one needs, in
+case the history moves on; see `mosaik.machines.holds`.
 
 The same keeps the result of a transaction small, which every member computes and caches. Its pages
 share the limits of one step, and the caller reads their rest afterwards.

@@ -70,6 +70,8 @@ class Usage(msgspec.Struct, frozen=True, array_like=True, tag=True):
         quota: The size from which it refuses to grow, or 0 for no limit.
         compacted: The revision of the last compaction, or -1.
         oldest: The lowest revision from which on all events are kept.
+        history_bytes: The bytes of events that the history keeps, at the current size of the store.
+        history_events: The number of events that it keeps, unless they exceed those bytes.
     """
 
     revision: int
@@ -78,6 +80,8 @@ class Usage(msgspec.Struct, frozen=True, array_like=True, tag=True):
     quota: int
     compacted: int
     oldest: int
+    history_bytes: int = 0
+    history_events: int = 0
 
     @property
     def is_full(self) -> bool:

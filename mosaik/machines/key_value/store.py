@@ -11,7 +11,7 @@ from mosaik.machines.events import Event, EventHistory, Item, StoredEvent
 from mosaik.machines.key_value.keys import bounds_of, sort_key
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
-from mosaik.machines.key_value.requests import ImportedLease, Put
+from mosaik.machines.key_value.requests import ImportedLease, Put, SetHistory
 from mosaik.machines.key_value.results import KeyValueRejected, LeaseInfo, LeaseRecord, Usage
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
@@ -35,6 +35,8 @@ class _Additions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     import_id: int = 0
     imported_lease_count: int = 0
     spent_count: int = 0
+    history_events: int = 0
+    history_bytes: int = 0
 
 
 _additions_codec: Final[Codec[_Additions]] = PlainCodec(_Additions)
@@ -72,6 +74,7 @@ class Store:
         self.discard_items()
         self.leases.clear()
         self.history.clear(revision=1)
+        self.history.set_limits(0, 0)
         self.import_id = 0
         self.quota, self.compacted = 0, -1
 
@@ -96,7 +99,16 @@ class Store:
 
     def usage(self) -> Usage:
         revision, oldest = self.history.revision, self.history.compacted + 1
-        return Usage(revision, len(self.items), self.size, self.quota, self.compacted, oldest)
+        history = self.compacted, oldest, self.history.byte_limit, self.history.max_events
+        return Usage(revision, len(self.items), self.size, self.quota, *history)
+
+    def set_history(self, command: SetHistory) -> None:
+        events, size = self.history.chosen_limits
+        self.history.set_limits(
+            events if command.max_events is None else command.max_events,
+            size if command.max_bytes is None else command.max_bytes,
+        )
+        self.history.trim()
 
     # -- reads --------------------------------------------------------------------------------------
 
@@ -123,12 +135,14 @@ class Store:
         """The ids of the leases that have keys."""
         return self._attached.keys()
 
+    def keys_of(self, lease: int) -> Iterable[str]:
+        return self._attached.get(lease, ())
+
     def lease_info(self, lease: int, after: str | None, time_ms: int) -> LeaseInfo | None:
         record = self.leases.records.get(lease)
         if record is None:
             return None
-        attached = self._attached.get(lease, ())
-        later = () if after is None else (key for key in attached if key > after)
+        later = () if after is None else (key for key in self.keys_of(lease) if key > after)
         keys = nsmallest(MAX_PAGE_ITEMS + 1, later)
         remaining = max(record.ttl - max(time_ms - record.renewed_ms, 0) / 1000, 0.0)
         more = len(keys) > MAX_PAGE_ITEMS
@@ -218,7 +232,7 @@ class Store:
 
     def end_lease(self, lease: int) -> None:
         """Delete a lease's keys, and then the lease."""
-        places = sorted(map(sort_key, self._attached.get(lease, ())))
+        places = sorted(map(sort_key, self.keys_of(lease)))
         self._record_deletes([*map(self.items.pop, places)])
         if lease in self.leases.records:  # A private lease has ended with its key.
             self.leases.remove(lease)
@@ -242,6 +256,8 @@ class Store:
             import_id=self.import_id,
             imported_lease_count=len(self.imported_leases),
             spent_count=len(self.leases.spent),
+            history_events=self.history.chosen_limits[0],
+            history_bytes=self.history.chosen_limits[1],
         )
 
     def _snapshot_additions(self) -> Iterable[bytes]:
@@ -257,6 +273,7 @@ class Store:
         chunk = next(chunks, None)
         additions = _Additions() if chunk is None else _additions_codec.decode(chunk)
         self.import_id = additions.import_id
+        self.history.set_limits(additions.history_events, additions.history_bytes)
         for leases in decode_records(chunks, ImportedLease, additions.imported_lease_count):
             self.imported_leases.update({lease.id: lease for lease in leases})
         for pairs in decode_records(chunks, tuple[int, float], additions.spent_count):

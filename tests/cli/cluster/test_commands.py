@@ -187,6 +187,13 @@ async def test_kv_quota_is_set_shown_and_reported_as_a_problem(shell: Shell) -> 
     assert await asyncio.to_thread(main, ["kv", "quota", "2GB"]) == 2
 
 
+async def test_kv_history_sets_each_limit_alone(shell: Shell) -> None:
+    assert (await shell.json("kv history 64MiB"))["history_events"] == 100_000
+    assert (await shell.json("kv history --events 5"))["history_bytes"] == 64 << 20
+    assert (await shell.json("kv history 0"))["history_bytes"] == 4 << 20
+    assert "MiB and 5 events" in await shell.run("kv history")
+
+
 async def test_locks_lists_each_holder_before_its_waiters_across_pages(shell: Shell) -> None:
     large = bytes(200_000)
     for name, owner in [("b", "first"), ("a", "only"), ("b", "second"), ("b", "third")]:

@@ -1,0 +1,66 @@
+"""Handles whose history turns over before each of their requests."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from mosaik.coordination import KV, Delete, Lock, Put, Range
+from mosaik.groups.runtime.machine.watchers import Watchers
+from mosaik.machines import KeyValue
+from tests.client.member import member
+from tests.coordination.test_watch import take
+from tests.waiting import until
+
+OTHERS = [Put("other", b"")] * 3
+
+
+async def test_watch_from_now_and_lock_outlast_turnovers(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+        read, written = Watchers.read, list[bytes]()
+
+        async def read_late(self: Watchers, request: Any, push: Any = None) -> Any:
+            if request.since is not None:
+                written.append(b"%d" % len(written))
+                await node.group.execute_many([*OTHERS, Put("é/1", written[-1]), *OTHERS])
+            return await read(self, request, push)
+
+        await KV(client).set_history(max_events=1)
+        monkeypatch.setattr(Watchers, "read", read_late)
+        assert [event.value for event in await take(KV(client).watch("é/"), 5)] == written
+        async with Lock(node.group, "job"):
+            waiter = asyncio.create_task(Lock(client, "job").acquire())
+            await until(lambda: len(written) > 6)
+        await (await waiter).release()
+
+
+async def test_long_results_outlast_turnovers(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with member(KeyValue()) as node, node.client(KeyValue()) as client:
+        kv, read = KV(client), KV._read_rest
+
+        async def read_late(self: KV, rest: Range) -> Any:
+            await node.group.execute_many([Put("a8", b""), *OTHERS])
+            return await read(self, rest)
+
+        await kv.set_history(max_events=1)
+        await node.group.execute_many([Put(f"a{n}", bytes(100_000)) for n in range(9)])
+        monkeypatch.setattr(KV, "_read_rest", read_late)
+        before = tuple([item async for item in kv.items("a")])
+        assert (await kv.read(Range.prefix("a"))).items == before
+        for step in (Range.prefix("a"), Delete.prefix("a", with_previous=True)):
+            last = await kv.get("a8")
+            assert (await kv.transaction(then=[step])).get("a8") == last
+
+
+async def test_read_starts_again_if_its_hold_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with member(KeyValue(history_events=1)) as node:
+
+        async def read_late(self: KV, rest: Range) -> Any:
+            await node.group.execute_many(OTHERS)
+            monkeypatch.undo()
+            return await self._read_rest(rest)
+
+        await node.group.execute_many([Put(f"a{n}", bytes(100_000)) for n in range(9)])
+        monkeypatch.setattr("mosaik.machines.holds.HOLD_SECONDS", 0)
+        monkeypatch.setattr(KV, "_read_rest", read_late)
+        assert len((await KV(node.group).read(Range.prefix("a"))).items) == 9
