@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
+from itertools import product
 from math import inf, nan
 from random import Random
 from typing import Any
@@ -126,7 +127,11 @@ async def test_admitted_payload_is_applied_or_rejected_and_state_stays_restorabl
     codec, commands = CommandCodec(create()), inspect.type_info(create().command_type)
     assert isinstance(commands, inspect.UnionType)
     applied = set[Any]()
-    for seed in range(seeds):
+    # An import needs an empty store and then shuts out the other commands, so each also runs alone.
+    imports = tuple(each for each in commands.types if "Import" in str(getattr(each, "tag", "")))
+    others = tuple(each for each in commands.types if each not in imports)
+    mixes = [others, imports, commands.types] if imports else [others]
+    for seed, mix in product(range(seeds), map(inspect.UnionType, mixes)):
         machine, payloads = create(), Payloads(seed, element)
         for index in range(1, 500):
             caller = payloads.rng.choice([None, None, None, "ann", "bob"])
@@ -134,7 +139,7 @@ async def test_admitted_payload_is_applied_or_rejected_and_state_stays_restorabl
             if index == 400:
                 machine.on_new_cluster(context, seed)
             try:
-                command = codec.check(encode(payloads.draw(commands)))
+                command = codec.check(encode(payloads.draw(mix)))
             except CodecError:
                 continue
             before = [*machine.snapshot()]
