@@ -230,7 +230,9 @@ def watch_skips_compacted_events(patch: pytest.MonkeyPatch) -> None:
     """The member continues with its oldest event instead of raising `Compacted`."""
     read = EventHistory.read
 
-    def read_from_oldest(history: EventHistory, request: EventRequest, since: int) -> EventPage:
+    def read_from_oldest(
+        history: EventHistory, request: EventRequest, since: int, scope: object = None
+    ) -> EventPage:
         return read(history, request, max(since, history.compacted))
 
     patch.setattr(EventHistory, "read", read_from_oldest)
