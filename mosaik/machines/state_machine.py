@@ -357,8 +357,12 @@ class StateMachine(ABC, Generic[C, Q, R]):
     def _mosaik_internals(self) -> Internals:
         """By default, the `Since` marks in the command and query types decide about versions."""
 
+        measures: list[Callable[[Any], int]] = []
+
         def required_version(request: C | Q) -> int:
-            commands, queries = _measure(self.command_type), _measure(self.query_type)
+            if not measures:  # Even hashing a large union costs more than measuring a request.
+                measures[:] = _measure(self.command_type), _measure(self.query_type)
+            commands, queries = measures
             return max(commands(request), queries(request))
 
         def result_type(_request: C | Q) -> Any:

@@ -81,7 +81,24 @@ def required_version_of(of: Any) -> Callable[[Any], int] | None:
     Codec[Any](of)
     root, marks = type_info(of), _Marks(of)
     relevant = parts_leading_to(root, marks.concern)
-    return partial(_Measurer(root, marks, relevant).version, root) if relevant else None
+    if not relevant:
+        return None
+    measure = partial(_Measurer(root, marks, relevant).version, root)
+    members = list(members_of(root))
+    if (
+        marks.constants(root)
+        or any(added_fields(each) for each in members if isinstance(each, Record))
+        or any(id(child) in relevant for each in members for child in children_of(each))
+    ):
+        return measure
+    return partial(_measure_by_class, measure, {})  # Only classes of this union are marked.
+
+
+def _measure_by_class(measure: Callable[[Any], int], known: dict[type, int], value: object) -> int:
+    """Measure one value of each class. A walk for every call would double a client's CPU time."""
+    if (version := known.get(type(value))) is None:
+        version = known[type(value)] = measure(value)
+    return version
 
 
 class _Marks:
