@@ -48,6 +48,9 @@ from mosaik.primitives.run import Run, join_runs, runs_of
 
 #: The longest wait before a commit is announced, as a multiple of ``commit_delay``.
 _MAX_COMMIT_DELAYS: Final = 20
+#: The wait after a commit of at least `_BATCH_ENTRIES`, whose callers take longer to answer.
+_BATCH_COMMIT_DELAYS: Final = 5
+_BATCH_ENTRIES: Final = 8
 
 
 def become_leader(core: Core) -> None:
@@ -452,10 +455,11 @@ def advance_commit(core: Core) -> bool:
     index = _quorum_index(core)
     if index <= core.commit_index or not _is_of_current_term(core, index):
         return False
+    delays = _BATCH_COMMIT_DELAYS if index - core.commit_index >= _BATCH_ENTRIES else 1
     core.commit_to(index)
     state, delay = core.leader, core.parameters.commit_delay
     latency, state.proposed_at = core.now - state.proposed_at, inf
-    state.busy_until = core.now + min(max(latency, delay), _MAX_COMMIT_DELAYS * delay)
+    state.busy_until = core.now + min(max(latency, delays * delay), _MAX_COMMIT_DELAYS * delay)
     state.needs_broadcast = True
     return True
 

@@ -237,7 +237,7 @@ def busy_leader_announces_commit_with_next_entries() -> None:
 
 @rule(
     "after a slow commit, a busy leader waits as long for more entries, up to a limit",
-    bug("it ignores the latency", edits(leader.advance_commit, "max(latency, delay)", "delay")),
+    bug("it ignores the latency", edits(leader.advance_commit, "max(latency, ", "max(0, ")),
     bug("it has no limit", edits(leader.advance_commit, "_MAX_COMMIT_DELAYS * delay", "inf")),
 )
 def slow_commit_extends_wait_for_next_entries() -> None:
@@ -247,3 +247,13 @@ def slow_commit_extends_wait_for_next_entries() -> None:
     assert lag_after(*slow, "tick 0.04", "deliver") == 0
     assert lag_after(*slow, "tick 0.015", "deliver", delay=0.001) == 1
     assert lag_after(*slow, "tick 0.025", "deliver", delay=0.001) == 0
+
+
+@rule(
+    "after a commit of many entries, a busy leader waits longer for more",
+    bug("it ignores their number", edits(leader.advance_commit, "delays * delay", "delay")),
+)
+def large_commit_extends_wait_for_next_entries() -> None:
+    large = ("submit 1 b c d e f g h i", "deliver")
+    assert lag_after(*large, "tick 0.02", "deliver") == 8
+    assert lag_after(*large, "tick 0.03", "deliver") == 0
