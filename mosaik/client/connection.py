@@ -145,7 +145,7 @@ class Connection:
         ``is_waiting`` returns True if the client has unfinished calls.
         """
 
-        def on_frame(frame: bytes) -> None:
+        def on_frame(frame: bytes | memoryview) -> None:
             replies = replies_codec.decode(frame)
             self.status = replies.status or self.status
             on_replies(replies)

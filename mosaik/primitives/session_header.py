@@ -235,6 +235,11 @@ _first_byte = itemgetter(0)
 _command = itemgetter(slice(_SIZE, None))
 
 
+def plain_command_of(payload: bytes) -> bytes:
+    """Return the command after a session header without a stamp or a key. For other payloads, it is empty."""
+    return payload[_SIZE:] if payload.startswith(_COMMAND_PREFIX) else b""
+
+
 def commands_of(payloads: Sequence[bytes]) -> list[bytes]:
     """Return the encoded commands in submitted payloads, or raise `CodecError`."""
     operations = {*map(_operation, payloads)}

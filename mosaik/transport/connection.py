@@ -83,7 +83,7 @@ class Connection(asyncio.Protocol):
         self._limit = HELLO_LIMIT
         self._limit_after_hello = MAX_FRAME
         self._limit_after_next: int | None = None
-        self._parts: list[bytes] = []  # pieces of the incomplete frame
+        self._parts: list[bytes | memoryview] = []  # pieces of the incomplete frame
         self._kind: int | None = None  # its kind; None while its header is incomplete
         self._missing = 0  # bytes still to arrive
         self._out: deque[bytes | memoryview] = deque()
@@ -154,7 +154,7 @@ class Connection(asyncio.Protocol):
             return data
         rest = b""
         if self._missing < 0:
-            self._parts[-1], rest = data[: self._missing], data[self._missing :]
+            self._parts[-1], rest = memoryview(data)[: self._missing], data[self._missing :]
         body = b"".join(self._parts)
         self._parts.clear()
         self._dispatch(self._kind, body)
@@ -169,13 +169,13 @@ class Connection(asyncio.Protocol):
             start = position + _HEADER_SIZE
             position = start + size
             if position > end:
-                self._buffer_partial(kind, data[start:], position - end)
+                self._buffer_partial(kind, memoryview(data)[start:], position - end)
                 return
             self._dispatch(kind, data[start:position])
         if position < end and not self._closing:
             self._buffer_partial(None, data[position:], _HEADER_SIZE - (end - position))
 
-    def _buffer_partial(self, kind: int | None, part: bytes, missing: int) -> None:
+    def _buffer_partial(self, kind: int | None, part: bytes | memoryview, missing: int) -> None:
         self._kind = kind
         self._parts.append(part)
         self._missing = missing

@@ -39,7 +39,7 @@ class Lanes:
         bulk_at: The loop time at which bulk data last advanced, in either direction.
     """
 
-    def __init__(self, link: Link, on_frame: Callable[[bytes], None]) -> None:
+    def __init__(self, link: Link, on_frame: Callable[[bytes | memoryview], None]) -> None:
         self._link = link
         self._on_frame = on_frame
         self._clock = asyncio.get_running_loop().time
@@ -94,7 +94,9 @@ class Lanes:
         if len(piece) < _HEADER.size:
             raise ProtocolViolation("a frame without a header")
         flags, confirmed = _HEADER.unpack_from(piece)
-        body, self.heard_at = piece[_HEADER.size :], self._clock()
+        # Copying a large piece would mostly fault in new pages.
+        body = (piece if len(piece) < _MIN_WINDOW else memoryview(piece))[_HEADER.size :]
+        self.heard_at = self._clock()
         least = _MIN_WINDOW // 4 if flags & _MORE else int(confirmed <= self._confirmed)
         if len(body) < least:
             raise ProtocolViolation("a piece that is needlessly small")
@@ -110,14 +112,14 @@ class Lanes:
         if body:
             self._on_frame(body)
 
-    def _assemble(self, body: bytes, *, is_last: bool) -> bytes:
+    def _assemble(self, body: bytes | memoryview, *, is_last: bool) -> bytes | memoryview:
         """Add a piece to its frame. Return the frame once it is complete, and until then nothing."""
         self._partial += body
         if len(self._partial) > MAX_FRAME:
             raise ProtocolViolation(f"a frame above {MAX_FRAME} bytes")
         if not is_last:
             return b""
-        frame, self._partial = bytes(self._partial), bytearray()
+        frame, self._partial = memoryview(self._partial), bytearray()
         return frame
 
     def _on_confirmed(self, confirmed: int, now: float) -> None:

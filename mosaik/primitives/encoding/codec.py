@@ -261,7 +261,7 @@ class Codec(Generic[T]):
         self._encoder = msgspec.msgpack.Encoder(enc_hook=to_plain)
         self._sorting = msgspec.msgpack.Encoder(enc_hook=to_plain, order="deterministic")
         self._encode: Callable[[Any], bytes] = _chained(self._to_wire, self._encoder.encode)
-        self._decode: Callable[[bytes], T] = decode
+        self._decode: Callable[[Any], T] = decode
         search = UnknownFields(type_info(self.of)) if strict else None
         self._unknown = search if search and search.are_possible else None
         self._later: dict[int, UnknownFields] = {}
@@ -356,7 +356,7 @@ class Codec(Generic[T]):
         except Exception as error:  # see `decode`
             raise CodecError(f"one value is not a {self.of!r}: {error}") from error
 
-    def decode(self, encoded: bytes) -> T:
+    def decode(self, encoded: bytes | memoryview) -> T:
         if len(encoded) > self.limit:
             raise FrameTooLarge(
                 f"the encoded value has {len(encoded)} bytes; the limit is {self.limit}"
@@ -364,7 +364,7 @@ class Codec(Generic[T]):
         try:
             value = self._decode(encoded)
             if self._unknown is not None:
-                self._require_known_fields(value, encoded, self._unknown)
+                self._require_known_fields(value, bytes(encoded), self._unknown)
         except Exception as error:  # a type's own `__post_init__` may raise anything
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
         return value

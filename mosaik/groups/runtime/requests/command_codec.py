@@ -137,6 +137,10 @@ class CommandCodec:
             if unwrap(payload)[1]:  # No limit and no permission would apply to these bytes.
                 raise CodecError("a session entry without a command is followed by data")
             return None
+        return self.check_command(command)
+
+    def check_command(self, command: bytes) -> Any:
+        """Do `check` for a command without any header."""
         try:
             decoded = self._codec.decode(command)
         except CodecError as error:
@@ -144,6 +148,6 @@ class CommandCodec:
             if self._has_methods and reason.endswith(f"`$.{NAME_FIELD}`"):
                 reason = f"{error.__cause__}. If that command was retired, update the caller"
             raise CodecError(f"not a command of {self._machine}: {reason}") from error
-        if not self._is_bounded and is_too_deep(command):
+        if type(decoded) not in self._bounded and self._is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")
         return decoded
