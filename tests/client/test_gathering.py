@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
+from msgspec.msgpack import encode
 
 from mosaik.groups.clients.gathering import Gathering
 from mosaik.groups.clients.wire import Kind, Outcome, Request
@@ -11,9 +12,10 @@ from mosaik.groups.results import Pending
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.groups.runtime.requests.request import Outcomes
-from mosaik.machines import Counter
+from mosaik.machines import Counter, KeyValue
+from mosaik.machines.key_value.requests import Expire, Put
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.session_header import stamp
+from mosaik.primitives.session_header import SessionId, stamp
 from mosaik.transport import CloseReason
 from tests.client.member import member
 from tests.client.test_limits import LIMITS, close_code, frame, raw_link, receive
@@ -85,6 +87,7 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
 
     monkeypatch.setattr(Requests, "submit_each", counted)
     monkeypatch.setattr("mosaik.groups.clients.service.SLICE", 60)
+    monkeypatch.setattr("mosaik.groups.clients.service._REPLY_DELAY", 60)
     calls = [[ADD], [ADD], [b"\xa3bad"], [stamp("root") + ADD], [ADD] * 5, [ADD]]
     async with member(Counter(), LIMITS) as node:
         links = [await raw_link(node) for _ in calls]
@@ -96,3 +99,35 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
         assert [each.outcome for each in replies] == [good, good, bad, bad, good]
         assert [each.data for each in replies if each.outcome is good] == [b"\1", b"\2", b"\3"]
         assert sizes == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        (encode(Put("key", b"value")), Outcome.RESULT),
+        (encode(Expire(1, 1, 1)), Outcome.ERROR),
+        (encode("no command"), Outcome.ERROR),
+        (stamp("root") + encode(Put("key", b"value")), Outcome.ERROR),
+        (b"", Outcome.ERROR),
+    ],
+    ids=["valid", "internal", "invalid", "stamped", "empty"],
+)
+async def test_single_command_is_checked_like_one_of_many(
+    monkeypatch: pytest.MonkeyPatch, command: bytes, expected: Outcome
+) -> None:
+    async def send() -> tuple[Outcome, bytes]:
+        async with member(KeyValue()) as node:
+            epoch = node.group._running.host.applier.sessions.epoch
+            header = SessionId.generate(epoch, is_member=False).header(1, 1, b"")
+            link = await raw_link(node)
+            link.send(frame(Request(1, Kind.COMMAND, [header + command])))
+            (reply,) = await receive(link)
+            return reply.outcome, reply.data
+
+    def never_plain(payload: bytes) -> bytes:
+        return b""
+
+    alone = await send()
+    monkeypatch.setattr("mosaik.groups.clients.connection.plain_command_of", never_plain)
+    assert alone == await send()
+    assert alone[0] is expected

@@ -231,7 +231,7 @@ async def test_operator_gets_an_identity_and_a_ticket_with_the_commands_alone(sh
 @pytest.mark.parametrize(
     ("words", "incomplete", "expected"),
     [
-        ([], "st", ["status", "storage", "stream"]),
+        ([], "st", ["state", "status", "storage", "stream"]),
         (["member"], "r", ["remove"]),
         (["kv", "put", "key"], "--tt", ["--ttl"]),
     ],
