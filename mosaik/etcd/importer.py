@@ -32,6 +32,8 @@ from mosaik.machines.key_value.limits import (
 from mosaik.machines.key_value.requests import BeginImport, ContinueImport, FinishImport, ReadImport
 from mosaik.machines.key_value.store import size_of
 
+#: Every member starts all leases in one step, which must stay well below an election timeout.
+MAX_LEASES: Final = 100_000
 _MAX_NAMED_KEYS: Final = 20
 _LEASES_PER_STEP: Final = 200
 
@@ -50,6 +52,11 @@ async def import_etcd(
     source: Source, target: Target, progress: ProgressTracker = no_progress
 ) -> ImportReport:
     """Copy all keys and leases, verify the copy, and open the group to its clients."""
+    if len(source.lease_ids) > MAX_LEASES:
+        raise Rejected(
+            f"nothing was written, because the source has {len(source.lease_ids):,} leases, and an "
+            f"import is limited to {MAX_LEASES:,}. Let some expire, or revoke them in etcd"
+        )
     with progress("Checking keys", source.key_count) as advance:
         size, digest = await _survey(source, advance)
     id = secrets.randbits(62) + 1

@@ -75,3 +75,13 @@ async def test_import_fails_if_the_copy_differs(
     monkeypatch.setattr(importer, "_batches", without_versions)
     with pytest.raises(Rejected, match="differs"):
         await move(old, member)
+
+
+@pytest.mark.slow
+async def test_import_of_too_many_leases_writes_nothing(
+    old: Member, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(importer, "MAX_LEASES", 0)
+    with pytest.raises(Rejected, match="1 leases"):
+        await move(old, member)
+    assert await KV(member.group).count() == 0
