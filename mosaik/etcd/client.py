@@ -1,17 +1,21 @@
 """`Client`, the other end of a connection, and the pace at which strangers are read."""
 
 import asyncio
+import ssl
 from dataclasses import dataclass
 from time import thread_time
-from typing import Final
+from typing import Any, Final
 
 from mosaik._util.pacing import Budget
 from mosaik.groups.clients.admission import Pass
+from mosaik.transport.tls import RecordReader
 
 #: The bytes that are read from a stranger in one turn.
 _TURN_BYTES: Final = 1024
 #: The most seconds that a turn is charged. If it has waited for its socket, its time includes others' work.
 _MAX_CHARGE: Final = 0.05
+#: The seconds of decryption that a stranger's connection gets even when the budget is used up.
+_DECRYPTION_ALLOWANCE: Final = 0.005
 
 
 @dataclass(eq=False, slots=True)
@@ -35,6 +39,37 @@ class Client:
     @property
     def is_stranger(self) -> bool:
         return self.is_remote and self.name is None and self.login is None
+
+
+def meter_strangers(context: ssl.SSLContext, budget: Budget) -> ssl.SSLContext:
+    """Charge a context's handshakes, and the records of strangers. Set ``client`` on each `SSLObject`.
+
+    Records may hold little or no data, so slow reading does not pace them. A costly connection is dropped.
+    """
+
+    class Metered(RecordReader):
+        client = Client(is_remote=True)
+        _spent = 0.0
+
+        def do_handshake(self) -> None:
+            with budget.spending():
+                super().do_handshake()
+
+        def read(self, len: int = 1024, buffer: Any = None) -> bytes:
+            if not self.client.is_stranger:
+                return super().read(len, buffer)
+            if self._spent > _DECRYPTION_ALLOWANCE and budget.delay():
+                raise ssl.SSLError("it has sent too much without logging in")
+            began = thread_time()
+            try:
+                return super().read(len, buffer)
+            finally:
+                spent = thread_time() - began
+                self._spent += spent
+                budget.charge(spent)
+
+    context.sslobject_class = Metered
+    return context
 
 
 class PacedReader(asyncio.StreamReader):

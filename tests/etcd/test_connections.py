@@ -4,6 +4,8 @@ import asyncio
 
 import h2
 import pytest
+from h2.connection import H2Connection
+from h2.exceptions import ProtocolError
 
 from mosaik import ConsensusConfig, GroupKey, Network
 from mosaik.etcd import front, http2
@@ -114,3 +116,30 @@ async def test_gateway_gives_each_method_and_target_its_status(member: Member) -
         assert (await http.options("/v3/kv/put", headers={"Origin": "null"})).status_code == 403
         for path in ("/v2/keys/a", "/v2/keys/v3/a"):
             assert (await http.get(path)).text.startswith("404 page not found")
+
+
+async def test_rest_of_a_refused_request_keeps_the_connection(client: GrpcClient) -> None:
+    await client.call("Status")
+    await client.open("/unknown").send_bytes(bytes(1 << 20))
+    await client.call("Status")
+
+
+@pytest.mark.parametrize("cls", [http2.Connection, http2._TunedConnection])
+def test_headers_beyond_the_limit_are_refused_before_their_end(cls: type[http2.Connection]) -> None:
+    sender, receiver = H2Connection(), cls()
+    sender.initiate_connection()
+    pseudo = {":method": "POST", ":scheme": "http", ":authority": "a", ":path": "/"}
+
+    def send_all_but_the_end(stream: int) -> bytes:
+        sender.send_headers(
+            stream, {**pseudo, **{f"n{i}": "X" * 5000 for i in range(stream)}}.items()
+        )
+        data = sender.data_to_send()
+        for start in range(0, len(data), 1024):
+            receiver.receive_data(data[:-1][start : start + 1024])
+        return data[-1:]
+
+    for stream in (9, 11):
+        assert receiver.receive_data(send_all_but_the_end(stream))
+    with pytest.raises(ProtocolError):
+        send_all_but_the_end(15)

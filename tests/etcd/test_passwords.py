@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import resource
 import ssl
 import time
 from base64 import urlsafe_b64encode
@@ -284,10 +285,71 @@ async def test_only_strangers_wait_for_their_budget(
     port = member.network._started().etcd
     assert port is not None
     await client.log_in(APP)
-    assert port._strangers._repaid_at > float("-inf")
+    assert port.front.strangers._repaid_at > float("-inf")
     await client.call("Status")
-    port._strangers.charge(1000)
+    port.front.strangers.charge(1000)
     async with connect(member.address, tls) as stranger:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(stranger.log_in(APP), 0.3)
         await client.call("Put", key=b"app/a")
+
+
+async def test_token_is_not_in_the_debug_log(
+    client: GrpcClient, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG)
+    token = await client.log_in(READER)
+    status = client.open("Status")
+    caplog.clear()  # So far, only the client has handled the header.
+    await status.send()
+    await status.receive()
+    assert token not in caplog.text
+
+
+@pytest.mark.slow
+async def test_strangers_leave_most_open_files_to_the_node(
+    member: Member, client: GrpcClient, tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def four_files(_: int) -> tuple[int, int]:
+        return 4, 4
+
+    monkeypatch.setattr(resource, "getrlimit", four_files)
+    await client.log_in(APP)
+    async with connect(member.address, tls) as stranger:
+        await stranger.call("HealthCheck")
+        async with connect(member.address, tls) as newcomer:
+            await newcomer.log_in(READER)
+        assert stranger._writer.is_closing()
+    await client.call("Status")
+
+
+@pytest.mark.slow
+async def test_only_a_stranger_is_dropped_for_the_cost_of_its_tls_records(
+    member: Member, client: GrpcClient, tls: ssl.SSLContext
+) -> None:
+    async def ping_byte_by_byte(sender: GrpcClient) -> None:
+        for _ in range(2000):
+            sender.h2.ping(bytes(8))
+        for byte in sender.h2.data_to_send():
+            sender._writer.write(bytes([byte]))
+        await sender.call("HealthCheck")
+
+    port = member.network._started().etcd
+    assert port is not None
+    await client.log_in(APP)
+    async with connect(member.address, tls) as stranger:
+        port._handshakes.charge(1000)
+        await stranger.call("HealthCheck")
+        await ping_byte_by_byte(client)
+        with pytest.raises(Failed, match="closed"):
+            await ping_byte_by_byte(stranger)
+
+
+@pytest.mark.slow
+async def test_call_of_a_stranger_is_charged_besides_its_bytes(
+    client: GrpcClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(front, "_STRANGER_CALL_SECONDS", 1000)
+    await client.call("HealthCheck")
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(client.call("HealthCheck"), 0.3)
