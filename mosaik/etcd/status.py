@@ -125,6 +125,8 @@ def status_of(error: Exception) -> Status:
             return too_large()
         case errors.ConfigError() | errors.CodecError() | errors.Rejected():
             return Status(Code.INVALID_ARGUMENT, f"mosaik: {error}")
+        case errors.VersionNotInForce():
+            return Status(Code.FAILED_PRECONDITION, f"mosaik: {error}")
         case errors.GroupTerminated() | OSError():
             return stopped()
         case errors.GroupError():

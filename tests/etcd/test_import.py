@@ -15,6 +15,7 @@ from mosaik.errors import Rejected
 from mosaik.etcd import importer
 from mosaik.etcd.source import Login, Source
 from mosaik.machines.key_value import Grant, Item, Put, Range, key_from_bytes
+from mosaik.machines.key_value.requests import BeginImport
 from tests.etcd.support import Failed, GrpcClient, Member, members
 
 pytestmark = pytest.mark.real_time
@@ -85,3 +86,14 @@ async def test_import_of_too_many_leases_writes_nothing(
     with pytest.raises(Rejected, match="1 leases"):
         await move(old, member)
     assert await KV(member.group).count() == 0
+
+
+@pytest.mark.slow
+async def test_watch_and_lock_are_unavailable_during_an_import(
+    member: Member, client: GrpcClient
+) -> None:
+    await member.group.execute(BeginImport(1, 0))
+    with pytest.raises(Failed, match=r"14 .*unfinished"):
+        await client.watch(key=b"a")
+    with pytest.raises(Failed, match=r"14 .*unfinished"):
+        await client.call("Lock", name=b"a", lease=7)

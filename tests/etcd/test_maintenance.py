@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from mosaik import GroupKey
+from mosaik.errors import VersionNotInForce
+from mosaik.etcd.status import Code, status_of
 from mosaik.etcd.store import member_id
 from mosaik.machines.key_value import SetQuota
 from tests.etcd.certificates import Authority
@@ -98,3 +100,8 @@ async def test_unsupported_call_names_its_command(member: Member, client: GrpcCl
             await client.open(f"/etcdserverpb.{method}").receive()
         async with gateway(member.address) as http:
             assert command in (await http.post(f"/v3/{route}")).text
+
+
+def test_command_that_needs_an_upgrade_is_not_reported_as_a_timeout() -> None:
+    status = status_of(VersionNotInForce("upgrade"))
+    assert (status.code, status.text) == (Code.FAILED_PRECONDITION, "mosaik: upgrade")
