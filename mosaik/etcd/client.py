@@ -16,6 +16,8 @@ _TURN_BYTES: Final = 1024
 _MAX_CHARGE: Final = 0.05
 #: The seconds of decryption that a stranger's connection gets even when the budget is used up.
 _DECRYPTION_ALLOWANCE: Final = 0.005
+#: The budget's delay in seconds at which that ends too, or many connections could add up their allowances.
+_MAX_DELAY: Final = 10.0
 
 
 @dataclass(eq=False, slots=True)
@@ -58,13 +60,15 @@ def meter_strangers(context: ssl.SSLContext, budget: Budget) -> ssl.SSLContext:
         def read(self, len: int = 1024, buffer: Any = None) -> bytes:
             if not self.client.is_stranger:
                 return super().read(len, buffer)
-            if self._spent > _DECRYPTION_ALLOWANCE and budget.delay():
-                raise ssl.SSLError("it has sent too much without logging in")
+            if budget.delay() > (0 if self._spent > _DECRYPTION_ALLOWANCE else _MAX_DELAY):
+                raise ssl.SSLError(ssl.SSL_ERROR_SSL, "clients without a login send too much")
             began = thread_time()
             try:
                 return super().read(len, buffer)
             finally:
-                spent = thread_time() - began
+                spent = 2 * (
+                    thread_time() - began
+                )  # As much again goes to the loop and to this code.
                 self._spent += spent
                 budget.charge(spent)
 
@@ -82,10 +86,14 @@ class PacedReader(asyncio.StreamReader):
         self._turns = turns
         self._turn_began: float | None = None
 
-    async def read(self, n: int = -1) -> bytes:
+    def end_turn(self) -> None:
+        """Charge the time since the last read. Call it also when the connection ends."""
         if self._turn_began is not None:
             self._budget.charge(min(thread_time() - self._turn_began, _MAX_CHARGE))
             self._turn_began = None
+
+    async def read(self, n: int = -1) -> bytes:
+        self.end_turn()
         if not self._client.is_stranger:
             return await super().read(n)
         data = await super().read(_TURN_BYTES)

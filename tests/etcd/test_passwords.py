@@ -325,7 +325,7 @@ async def test_strangers_leave_most_open_files_to_the_node(
 
 @pytest.mark.slow
 async def test_only_a_stranger_is_dropped_for_the_cost_of_its_tls_records(
-    member: Member, client: GrpcClient, tls: ssl.SSLContext
+    member: Member, client: GrpcClient, tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def ping_byte_by_byte(sender: GrpcClient) -> None:
         for _ in range(2000):
@@ -337,12 +337,15 @@ async def test_only_a_stranger_is_dropped_for_the_cost_of_its_tls_records(
     port = member.network._started().etcd
     assert port is not None
     await client.log_in(APP)
-    async with connect(member.address, tls) as stranger:
-        port._handshakes.charge(1000)
+    async with connect(member.address, tls) as stranger, connect(member.address, tls) as modest:
+        monkeypatch.setattr(port._handshakes, "delay", lambda: 1.0)
         await stranger.call("HealthCheck")
         await ping_byte_by_byte(client)
         with pytest.raises(Failed, match="closed"):
             await ping_byte_by_byte(stranger)
+        monkeypatch.setattr(port._handshakes, "delay", lambda: 100.0)
+        with pytest.raises(Failed, match="closed"):
+            await modest.call("HealthCheck")
 
 
 @pytest.mark.slow
@@ -353,3 +356,12 @@ async def test_call_of_a_stranger_is_charged_besides_its_bytes(
     await client.call("HealthCheck")
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(client.call("HealthCheck"), 0.3)
+
+
+@pytest.mark.slow
+async def test_turn_that_ends_a_strangers_connection_is_charged(
+    member: Member, client: GrpcClient
+) -> None:
+    client._writer.write(b"PRI but not the rest of the preface")
+    await until(client._writer.is_closing)
+    assert member.front.strangers._repaid_at > float("-inf")
