@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from mosaik._util.pacing import Budget
 from mosaik.groups.clients.admission import Pass
-from mosaik.transport.tls import RecordReader
 
 #: The bytes that are read from a stranger in one turn.
 _TURN_BYTES: Final = 1024
@@ -43,19 +42,15 @@ class Client:
         return self.is_remote and self.name is None and self.login is None
 
 
-def meter_strangers(context: ssl.SSLContext, budget: Budget) -> ssl.SSLContext:
-    """Charge a context's handshakes, and the records of strangers. Set ``client`` on each `SSLObject`.
+def meter_strangers(context: ssl.SSLContext, budget: Budget) -> None:
+    """Charge the TLS records of strangers. Set ``client`` on each `SSLObject`.
 
     Records may hold little or no data, so slow reading does not pace them. A costly connection is dropped.
     """
 
-    class Metered(RecordReader):
+    class Metered(ssl.SSLObject):
         client = Client(is_remote=True)
         _spent = 0.0
-
-        def do_handshake(self) -> None:
-            with budget.spending():
-                super().do_handshake()
 
         def read(self, len: int = 1024, buffer: Any = None) -> bytes:
             if not self.client.is_stranger:
@@ -72,8 +67,7 @@ def meter_strangers(context: ssl.SSLContext, budget: Budget) -> ssl.SSLContext:
                 self._spent += spent
                 budget.charge(spent)
 
-    context.sslobject_class = Metered
-    return context
+    context.sslobject_class = type("Metered", (Metered, context.sslobject_class), {})
 
 
 class PacedReader(asyncio.StreamReader):

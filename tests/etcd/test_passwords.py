@@ -338,12 +338,12 @@ async def test_only_a_stranger_is_dropped_for_the_cost_of_its_tls_records(
     assert port is not None
     await client.log_in(APP)
     async with connect(member.address, tls) as stranger, connect(member.address, tls) as modest:
-        monkeypatch.setattr(port._handshakes, "delay", lambda: 1.0)
+        monkeypatch.setattr(port._records, "delay", lambda: 1.0)
         await stranger.call("HealthCheck")
         await ping_byte_by_byte(client)
         with pytest.raises(Failed, match="closed"):
             await ping_byte_by_byte(stranger)
-        monkeypatch.setattr(port._handshakes, "delay", lambda: 100.0)
+        monkeypatch.setattr(port._records, "delay", lambda: 100.0)
         with pytest.raises(Failed, match="closed"):
             await modest.call("HealthCheck")
 
