@@ -214,7 +214,7 @@ async def test_handshakes_wait_for_their_budget(
     [
         ({"client_ca_file": None}, "needs .etcd. cert_file, key_file and client_ca_file"),
         ({"clients": None}, "NAME = "),
-        ({"key_file": "missing.pem"}, "key_file missing.pem cannot be loaded"),
+        ({"key_file": "missing.pem"}, "key_file missing.pem cannot be loaded.*check the paths"),
         ({"clients": {"": {"role": "read"}}}, "a name of 1 to 64 bytes"),
         ({"clients": {"a": {"role": "write", "prefix": ["a"]}}}, "unknown field `prefix`"),
     ],

@@ -189,6 +189,7 @@ async def history(
     """Print the limits of the history. With SIZE, such as 64MiB, or --events, set them first.
 
     Every member keeps the history in memory, for watches and for reads of the past. 0 restores a default.
+    A SIZE without a unit is in bytes. Setting a limit needs the group key or the role operator.
     """
     if size is not None or events is not None:
         await KV(client).set_history(max_bytes=size, max_events=events)
@@ -207,6 +208,8 @@ async def locks(client: Client[Any, Any, Any], prefix: str, as_json: bool) -> No
 
     Each holder is followed by its waiters, in the order in which they get the lock. With --json, each
     is one line, and a waiter's token is 0.
+
+    The locks of etcd's clients are ordinary keys, and are not listed.
     """
     rows, after = [["LOCK", "STATE", "OWNER", "TOKEN", "VALUE"]], ("", 0)
     while items := (await client.query(GetClaimants(prefix, after))).items:

@@ -7,7 +7,7 @@ import click
 
 from mosaik.cli.cluster.connection import with_client
 from mosaik.cli.options import json_option
-from mosaik.cli.output import format_size, print_result, progress_bar
+from mosaik.cli.output import format_count, format_size, print_result, progress_bar
 from mosaik.client import Client
 
 _MAX_PEM_BYTES: Final = 1 << 20
@@ -70,7 +70,8 @@ async def import_(
     async with Source(from_etcd, Login(etcd_cacert, etcd_cert, etcd_key, *etcd_user)) as source:
         report = await import_etcd(source, client, progress_bar)
     text = (
-        f"imported {report.keys:,} keys and {report.leases:,} leases ({format_size(report.size)}) "
-        f"of revision {report.source_revision}; the next write takes revision {report.revision + 1}"
+        f"imported {format_count(report.keys, 'key')} and {format_count(report.leases, 'lease')} "
+        f"({format_size(report.size)}) of revision {report.source_revision}; "
+        f"the next write takes revision {report.revision + 1}"
     )
     print_result(report._asdict(), text, as_json=as_json)
