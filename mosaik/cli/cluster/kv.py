@@ -191,6 +191,8 @@ async def history(
     Every member keeps the history in memory, for watches and for reads of the past. 0 restores a default.
     A SIZE without a unit is in bytes. Setting a limit needs the group key or the role operator.
     """
+    if size and size < 1024:  # The unit was forgotten, and dropped events do not come back.
+        raise click.UsageError(f"SIZE is only {size} bytes; add a unit, as in {size}MiB")
     if size is not None or events is not None:
         await KV(client).set_history(max_bytes=size, max_events=events)
     usage = await KV(client).usage()
