@@ -61,9 +61,8 @@ def meter_strangers(context: ssl.SSLContext, budget: Budget) -> None:
             try:
                 return super().read(len, buffer)
             finally:
-                spent = 2 * (
-                    thread_time() - began
-                )  # As much again goes to the loop and to this code.
+                # As much again goes to the loop and to this code.
+                spent = 2 * (thread_time() - began)
                 self._spent += spent
                 budget.charge(spent)
 

@@ -356,7 +356,6 @@ class StateMachine(ABC, Generic[C, Q, R]):
 
     def _mosaik_internals(self) -> Internals:
         """By default, the `Since` marks in the command and query types decide about versions."""
-
         measures: list[Callable[[Any], int]] = []
 
         def required_version(request: C | Q) -> int:

@@ -119,7 +119,7 @@ async def test_single_command_is_checked_like_one_of_many(
         async with member(KeyValue()) as node:
             epoch = node.group._running.host.applier.sessions.epoch
             header = SessionId.generate(epoch, is_member=False).header(1, 1, b"")
-            link = await raw_link(node)
+            link = await raw_link(node, KeyValue())
             link.send(frame(Request(1, Kind.COMMAND, [header + command])))
             (reply,) = await receive(link)
             return reply.outcome, reply.data
