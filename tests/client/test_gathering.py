@@ -13,7 +13,7 @@ from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.groups.runtime.requests.request import Outcomes
 from mosaik.machines import Counter, KeyValue
-from mosaik.machines.key_value.requests import Expire, Put
+from mosaik.machines.key_value.requests import Delete, Expire, Put
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionId, stamp
 from mosaik.transport import CloseReason
@@ -104,7 +104,7 @@ async def test_bad_clients_in_a_turn_do_not_affect_the_shared_submission(
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
-        (encode(Put("key", b"value")), Outcome.RESULT),
+        (encode(Delete("key")), Outcome.RESULT),
         (encode(Expire(1, 1, 1)), Outcome.ERROR),
         (encode("no command"), Outcome.ERROR),
         (stamp("root") + encode(Put("key", b"value")), Outcome.ERROR),

@@ -13,6 +13,7 @@ import inspect
 import pickle
 import pkgutil
 from collections import abc
+from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
@@ -64,6 +65,7 @@ SAMPLES: dict[Any, Any] = {
         Put("key", b"value", ttl=3),
         Transaction((Key("key").exists,), (Range("key"),)),
         Since(2),
+        datetime(2026, 3, 1, tzinfo=UTC),
         GroupKey.from_secret("secret"),
         StorageURL.parse("sqlite:///log.db?mode=fast"),
         SnapshotPolicy(entries=7, url="memory"),

@@ -191,6 +191,7 @@ async def test_kv_history_sets_each_limit_alone(shell: Shell) -> None:
     assert (await shell.json("kv history 64MiB"))["history_events"] == 100_000
     assert (await shell.json("kv history --events 5"))["history_bytes"] == 64 << 20
     assert (await shell.json("kv history 0"))["history_bytes"] == 4 << 20
+    await shell.run("kv history 64", status=2)
     assert "MiB and 5 events" in await shell.run("kv history")
 
 

@@ -1,6 +1,7 @@
 """The steps of docs/how-to/upgrade-from-0.9.md, on three processes of 0.9.0 from the git history."""
 
 import asyncio
+import pickle
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,18 @@ from tests.golden.release_0_9.machines import Depot
 RELEASE = "7f0d6928"
 ROOT = Path(__file__).parents[3]
 MODULE = "tests.golden.release_0_9.machines"
+#: Members of 0.9.0 serve only the clients of that release, so this runs in its directory.
+FILL = f"""
+import pickle, sys
+sys.path.append({str(ROOT)!r})
+from mosaik.blocking import Client
+from {MODULE} import Depot
+
+with Client.from_config("nodes/node-1.toml", machine=Depot()) as client:
+    added = client.execute(Depot.add("pear"), idempotency_key="once")
+    client.execute_many([*(Depot.add(str(n)) for n in range(500)), Depot.tick(0.02)])
+    pickle.dump((added, client.query(Depot.describe())), sys.stdout.buffer)
+"""
 
 
 @pytest.fixture
@@ -54,10 +67,8 @@ async def test_refused_group_with_a_busy_timer_is_upgraded_by_the_steps(release:
 
     async with cluster:
         await cluster.wait_online()
-        async with cluster.client(machine=Depot()) as client:
-            added = await client.execute(Depot.add("pear"), idempotency_key="once")
-            await client.execute_many([*(Depot.add(str(n)) for n in range(500)), Depot.tick(0.02)])
-            state = await client.query(Depot.describe())
+        output = await asyncio.to_thread(subprocess.check_output, [sys.executable, "-c", FILL])
+        added, state = pickle.loads(output)
         await mosaik("snapshot", first.address)  # The timer fires after it.
         await cluster.stop()
         install("Depot", is_old=False)

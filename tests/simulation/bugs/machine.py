@@ -114,7 +114,7 @@ def tip_starts_without_sessions(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.ADMITTED_RUN, seeds=3)
 def revoked_caller_runs_outside_a_session(patch: pytest.MonkeyPatch) -> None:
     """Only the commands of sessions are compared with the revocations."""
-    edits(Tip.apply, "self._sessions.access.refusal(caller)", "None").plant(patch)
+    edits(Tip._apply_next, "self._sessions.access.refusal(caller)", "None").plant(patch)
 
 
 @machine_bug(Property.COMMITTED_RUNS, seeds=3)
