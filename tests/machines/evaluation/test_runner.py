@@ -150,7 +150,8 @@ def migration_appears_only_when_committed() -> None:
     for end in (runner.discard_staged, runner.commit_staged):
         for part in parts:
             runner.stage(part)
-        assert [*replicas.machine.snapshot()] == before
+        is_unchanged = [*replicas.machine.snapshot()] == before
+        assert is_unchanged  # In CI, pytest would take a minute to explain the difference.
         assert not runner.is_prepared(2)
         end()
     assert runner.is_prepared(2)
