@@ -120,7 +120,7 @@ class Internals(NamedTuple):
             not make, although its role allows that kind of request. It reads the state only for a query,
             which must then run at once.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
-            cannot be rejected and return an atom. It returns their results.
+            cannot be rejected and return an immutable value. It returns their results.
         state_layout: Describes what the bytes of a snapshot depend on, besides the state and the
             version. Members compare their digests only if it is equal.
         is_event_chunk: Tells the chunks of a snapshot that hold emitted events.

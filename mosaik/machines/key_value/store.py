@@ -11,8 +11,22 @@ from mosaik.machines.events import Event, EventHistory, Item, StoredEvent
 from mosaik.machines.key_value.keys import bounds_of, sort_key
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
-from mosaik.machines.key_value.requests import ImportedLease, Put, SetHistory
-from mosaik.machines.key_value.results import KeyValueRejected, LeaseInfo, LeaseRecord, Usage
+from mosaik.machines.key_value.ranges import Page
+from mosaik.machines.key_value.requests import (
+    OPERATORS,
+    Compare,
+    ImportedLease,
+    Put,
+    SetHistory,
+    Transaction,
+)
+from mosaik.machines.key_value.results import (
+    KeyValueRejected,
+    LeaseInfo,
+    LeaseRecord,
+    Outcome,
+    Usage,
+)
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
@@ -170,8 +184,8 @@ class Store:
         history.pending.append(Event(revision, key, value, old, lease))
         return old
 
-    def apply_plain(self, commands: Iterable[object]) -> list[int]:
-        """Apply the first commands, as long as they are puts that need no check; return their revisions.
+    def apply_plain(self, commands: Iterable[object]) -> list[int | Outcome]:
+        """Apply the first commands, as long as each comes to a put that needs no check; return the results.
 
         It does `put` and `EventHistory.commit` for each, but visits the history only once.
         """
@@ -180,8 +194,9 @@ class Store:
         history, put_item, has_quota = self.history, self.items.put, self.quota > 0
         events: list[StoredEvent] = []
         sizes: list[int] = []
-        first = history.revision + 1
-        for revision, put in enumerate(commands, first):
+        results: list[int | Outcome] = []
+        for revision, command in enumerate(commands, history.revision + 1):
+            put = self._put_of_swap(command) if type(command) is Transaction else command
             if type(put) is not Put or put.ttl or put.lease or put.keep_value or put.keep_lease:
                 break
             if has_quota and self.is_full:
@@ -198,9 +213,27 @@ class Store:
             history.state_bytes += growth
             events.append(Event(revision, key, value, old, 0))
             sizes.append(size)
+            if put is command:
+                results.append(revision)
+            else:
+                page = Page((), revision, count=0 if old is None else 1)
+                results.append(Outcome(True, revision, (page,)))
         if events:
             history.publish(events, sizes)
-        return list(range(first, first + len(events)))
+        return results
+
+    def _put_of_swap(self, transaction: Transaction) -> Put | None:
+        """Return the put of a transaction that is a successful compare-and-swap on an existing key."""
+        if len(transaction.when) != 1 or len(transaction.then) != 1 or transaction.otherwise:
+            return None
+        condition, put = transaction.when[0], transaction.then[0]
+        if type(condition) is not Compare or condition.end:
+            return None
+        item = self.items.get(condition.key)
+        if item is None or type(put) is not Put or put.with_previous:
+            return None
+        holds = OPERATORS[condition.operator](getattr(item, condition.field), condition.operand)
+        return put if holds else None
 
     def _detach(self, item: Item) -> None:
         keys = self._attached[item.lease]

@@ -17,7 +17,16 @@ from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines import ApplyContext, KeyValue, events
 from mosaik.machines.key_value import Put
 from mosaik.machines.key_value import machine as key_value
-from mosaik.machines.key_value.requests import Compact, Delete, Grant, SetQuota, Transaction
+from mosaik.machines.key_value.requests import (
+    Compact,
+    Compare,
+    Condition,
+    Delete,
+    Grant,
+    LeaseIsAlive,
+    SetQuota,
+    Transaction,
+)
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.machines.key_value.store import Store
 from mosaik.machines.state_machine import Internals, internals_of
@@ -41,8 +50,41 @@ class GeneralKeyValue(KeyValue):
         return super()._mosaik_internals()._replace(typed_results=typed)
 
 
+def random_key(rng: random.Random) -> str:
+    return rng.choice("aé") + str(rng.randrange(15))
+
+
+def random_condition(rng: random.Random) -> Condition:
+    key = random_key(rng)
+    return rng.choice(
+        [
+            Compare(key, "value", "!=", bytes(9)),
+            Compare(key, "revision", ">", 0),
+            Compare(key, "version", "<", 3),
+            Compare(key, "value", "!=", bytes(9), end="b"),
+            LeaseIsAlive(1),
+        ]
+    )
+
+
 def random_command(rng: random.Random) -> Any:
-    key, value = rng.choice("aé") + str(rng.randrange(15)), bytes(rng.choice([0, 9, 60, 400]))
+    """Return a command. Some are a compare-and-swap, or differ from one in a single respect."""
+    command = random_unconditional(rng)
+    if rng.random() < 0.75 or not isinstance(command, Put | Delete):
+        return command
+    when = (random_condition(rng),)
+    swap = Transaction(when, (command,))
+    others = [
+        Transaction((*when, random_condition(rng)), (command,)),
+        Transaction(when, (command, Delete("other"))),
+        Transaction(when, (command,), (Delete("other"),)),
+        Transaction(when, (Put(command.key, b"", with_previous=True),)),
+    ]
+    return rng.choice([swap, rng.choice(others)])
+
+
+def random_unconditional(rng: random.Random) -> Any:
+    key, value = random_key(rng), bytes(rng.choice([0, 9, 60, 400]))
     if rng.random() < 0.85:
         return Put(key, value)
     return rng.choice(
@@ -106,18 +148,24 @@ def test_any_split_gives_the_results_sessions_and_state_of_single_commands(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("right", "wrong"),
+    ("method", "right", "wrong"),
     [
-        ("has_quota and self.is_full", "False"),
-        ("self._detach(old)", "pass"),
-        (" or put.keep_lease", ""),
-        (" + old_size", ""),
+        (Store.apply_plain, "has_quota and self.is_full", "False"),
+        (Store.apply_plain, "self._detach(old)", "pass"),
+        (Store.apply_plain, " or put.keep_lease", ""),
+        (Store.apply_plain, " + old_size", ""),
+        (Store.apply_plain, "0 if old is None else 1", "1"),
+        (Store._put_of_swap, "len(transaction.when) != 1", "not transaction.when"),
+        (Store._put_of_swap, " or len(transaction.then) != 1", ""),
+        (Store._put_of_swap, " or condition.end", ""),
+        (Store._put_of_swap, " or put.with_previous", ""),
+        (Store._put_of_swap, "put if holds else None", "put"),
     ],
 )
 def test_planted_bug_in_plain_puts_makes_replicas_differ(
-    right: str, wrong: str, monkeypatch: pytest.MonkeyPatch
+    method: Callable[..., object], right: str, wrong: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    edits(Store.apply_plain, right, wrong).plant(monkeypatch)
+    edits(method, right, wrong).plant(monkeypatch)
 
     def check_all() -> None:
         for seed in range(8):

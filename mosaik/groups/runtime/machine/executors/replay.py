@@ -85,12 +85,15 @@ class ReplayExecutor(Executor):
             return self._apply_each(entries, decoded, until, encoded)
         results = self._apply_many(list(zip(decoded, self._contexts(entries), strict=False)))
         self._report_if_slow(decoded, entries.first, until)
+        self._encode_all(results, encoded)
+        return results
+
+    def _encode_all(self, results: list[Any], encoded: dict[int, bytes] | None) -> None:
         if encoded is not None and not ATOMS.issuperset(map(type, results)):
             encode = self._sessions.codec.encode
             encoded.update(
                 (at, encode(it)) for at, it in enumerate(results) if type(it) not in ATOMS
             )
-        return results
 
     def _decode(self, first: int, encoded: Sequence[bytes]) -> list[Any]:
         try:
@@ -121,6 +124,7 @@ class ReplayExecutor(Executor):
         try:
             if self._apply_plain is not None:
                 results = self._apply_plain(commands)
+                self._encode_all(results, encoded)
                 if len(results) == len(commands):
                     return results
             contexts = self._contexts(entries.part(len(results), len(commands)))
