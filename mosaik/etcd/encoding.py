@@ -8,7 +8,7 @@ concatenation of two encoded messages is their merge.
 
 import json
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from google.protobuf.json_format import MessageToDict
 
@@ -29,6 +29,9 @@ class Nested(NamedTuple):
     messages: list[Fields]
 
 
+_LARGE: Final = frozenset[type]({Steps, Nested})
+
+
 class Output:
     """The parts of an encoded reply, and their size in bytes."""
 
@@ -42,10 +45,10 @@ class Output:
 
 
 def _split(fields: Fields) -> tuple[Fields, dict[str, Steps | Nested]]:
-    large = {name: value for name, value in fields.items() if type(value) in (Steps, Nested)}
-    if large:
-        fields = {name: value for name, value in fields.items() if name not in large}
-    return fields, large
+    if _LARGE.isdisjoint(map(type, fields.values())):
+        return fields, {}
+    large = {name: value for name, value in fields.items() if type(value) in _LARGE}
+    return {name: value for name, value in fields.items() if name not in large}, large
 
 
 def encode_protobuf(cls: Any, fields: Fields, output: Output) -> Iterator[None]:

@@ -143,3 +143,21 @@ def test_headers_beyond_the_limit_are_refused_before_their_end(cls: type[http2.C
         assert receiver.receive_data(send_all_but_the_end(stream))
     with pytest.raises(ProtocolError):
         send_all_but_the_end(15)
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_tuned_connection_receives_as_h2_does(is_reset: bool) -> None:
+    def outcome(receiver: http2.Connection) -> tuple[str, bytes]:
+        sender = H2Connection()
+        sender.initiate_connection()
+        headers = {":method": "POST", ":scheme": "http", ":authority": "a", ":path": "/"}
+        sender.send_headers(1, headers.items())
+        events = receiver.receive_data(sender.data_to_send())
+        if is_reset:
+            receiver.reset_stream(1)
+        sender.send_data(1, b"request", pad_length=3)
+        sender.send_headers(1, [("trailer", "x")], end_stream=True)
+        events += receiver.receive_data(sender.data_to_send())
+        return repr(events), receiver.data_to_send()
+
+    assert outcome(http2._TunedConnection()) == outcome(http2.Connection())

@@ -287,3 +287,15 @@ def test_full_store_refuses_to_grow_and_accepts_the_rest() -> None:
         assert apply(replica, command)
     apply(replica, Delete.prefix(""))
     assert replica.usage.size == 0
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_read_of_one_key_without_options_equals_the_general_read(key: str) -> None:
+    machine = KeyValue()
+    for each in KEYS[::2]:
+        apply(machine, Put(each, b"value"))
+    both = Range(key), Range(key, limit=1)
+    assert query(machine, both[0]) == query(machine, both[1])
+    for change in (Put(key, b"pending"), Delete(key)):
+        _, short, general = apply(machine, Transaction(then=(change, *both))).results
+        assert short == general
