@@ -24,6 +24,7 @@ import asyncio
 import logging
 import struct
 from collections import deque
+from io import BytesIO
 from typing import Final, Protocol
 
 from mosaik._util.logging import RateLimitedLog
@@ -207,21 +208,21 @@ class Multiplexer:
         if len(frame) < _HEADER_SIZE:
             raise ProtocolViolation("a frame without a stream header")
         kind, id_ = HEADER.unpack_from(frame)
-        stream, body = self._streams.get(id_), frame[_HEADER_SIZE:]
+        stream = self._streams.get(id_)
         if kind == WHOLE:
             if stream is not None:
-                stream.frame_received(body)
+                stream.frame_received(frame[_HEADER_SIZE:])
         elif kind in (_PART, _LAST):
             if stream is not None:
-                self._on_fragment(stream, body, is_last=kind == _LAST)
+                self._on_fragment(stream, memoryview(frame)[_HEADER_SIZE:], is_last=kind == _LAST)
         elif kind == _CONTROL:
-            self._owner.on_control(body)
+            self._owner.on_control(frame[_HEADER_SIZE:])
         elif kind == _OPEN:
             self._on_open(id_)
         elif kind != _CLOSE:
             raise ProtocolViolation(f"a stream frame of the unknown kind {kind}")
         elif stream is not None:
-            code, reason = parse_close(body)
+            code, reason = parse_close(frame[_HEADER_SIZE:])
             self.forget(stream)
             stream.mark_closed(code, reason, died=False)
 
@@ -238,17 +239,16 @@ class Multiplexer:
         else:
             self._owner.on_stream(stream)
 
-    def _on_fragment(self, stream: Substream, body: bytes, *, is_last: bool) -> None:
-        stream.fragments += body
-        self._partial_bytes += len(body)
+    def _on_fragment(self, stream: Substream, body: memoryview, *, is_last: bool) -> None:
+        self._partial_bytes += stream.fragments.write(body)
         self.receiving[stream] = None
-        if is_last or len(stream.fragments) > stream.limit:
+        if is_last or stream.fragments.tell() > stream.limit:
             stream.frame_received(self._take_fragments(stream))  # This refuses an oversized frame.
         elif self._partial_bytes > _MAX_BUFFERED:
             stream.close(CloseReason.TOO_MANY, "too many large messages at once")
 
     def _take_fragments(self, stream: Substream) -> bytes:
-        frame, stream.fragments = bytes(stream.fragments), bytearray()
+        frame, stream.fragments = stream.fragments.getvalue(), BytesIO()
         self._partial_bytes -= len(frame)
         self.receiving.pop(stream, None)
         return frame
@@ -268,7 +268,7 @@ class Substream(BaseLink):
         self.multiplexer: Final = multiplexer
         self.id: Final = id_
         self.limit = MAX_FRAME if initiator else MAX_FIRST_FRAME
-        self.fragments = bytearray()
+        self.fragments = BytesIO()  # Unlike a bytearray, it becomes bytes without a copy.
         self.outgoing: deque[bytes] = deque()
         self.queued = 0
         self._header: Final = HEADER.pack(WHOLE, id_)

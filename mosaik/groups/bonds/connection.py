@@ -231,7 +231,7 @@ class SharedConnection:
         If either end timed out instead, the whole frame would be sent again, possibly forever.
         """
         streams = self.streams
-        before, self._partial = self._partial, {s: len(s.fragments) for s in streams.receiving}
+        before, self._partial = self._partial, {s: s.fragments.tell() for s in streams.receiving}
         delayed: list[Link] = [
             stream for stream, size in self._partial.items() if size != before.get(stream)
         ]

@@ -135,11 +135,12 @@ class Encoder:
         return _ref(self._header, name, self._stored)
 
     def _record(self, kind: bytes, payload: bytes) -> bytes:
-        body = _RECORD.pack(kind, len(payload)) + payload
-        self._stored.add(body)
+        head = _RECORD.pack(kind, len(payload))
+        self._stored.add(head)
+        self._stored.add(payload)
         checksum = self._stored.digest()[:_CHECKSUM_SIZE]
         self._stored.add(checksum)
-        return body + checksum
+        return b"".join((head, payload, checksum))
 
 
 class Decoder:
