@@ -1,1 +1,1 @@
-"""Internal helpers for files, locks, validation and logging. Nothing here is public API."""
+"""Internal helpers for key files, event loops, validation and logging. Nothing here is public API."""

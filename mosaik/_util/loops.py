@@ -12,7 +12,7 @@ from threading import Condition
 from typing import Any, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
-from mosaik._util.gevent import has_gevent, native_rlock, unpatched
+from mosaik._system.gevent import has_gevent, native_rlock, unpatched
 from mosaik.errors import ConfigError
 
 T = TypeVar("T")

@@ -3,6 +3,8 @@
 By default a secret must belong to the user of this process and be accessible to that user only. With
 ``allow_group_access`` the file's group is trusted too, which is how Kubernetes shares volumes and secrets
 with a pod (``fsGroup``). A secret that is accessible to all users is refused in both cases.
+
+On Windows, the access control list may name only the user, the system and the administrators.
 """
 
 import contextlib
@@ -13,7 +15,9 @@ from typing import Final
 
 import msgspec
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.files import open_file
+from mosaik._system.permissions import ListedAccess, ModeAccess, read_access
+from mosaik._system.syncs import sync_directory, sync_file
 from mosaik.errors import ConfigError
 
 _VARIABLE: Final = "MOSAIK_NETWORK__ALLOW_GROUP_ACCESS"
@@ -42,60 +46,73 @@ class KeyFile:
         self._name = f"the {what} file {path}"
         try:
             with self._path.open("rb") as file:
-                status = os.fstat(file.fileno())
+                self._access: Final = read_access(file.fileno())
                 self.content: Final = file.read(limit + 1)
         except (OSError, ValueError) as error:  # ValueError: a null byte in the path
             reason = getattr(error, "strerror", None) or error
             raise ConfigError(f"{self._name} cannot be read: {reason}") from error
         if len(self.content) > limit:
             raise ConfigError(f"{self._name} is longer than {limit} bytes")
-        self._mode = stat.S_IMODE(status.st_mode)
-        self._owner = status.st_uid
         self._allowed = _from_environment() if allow_group_access is None else allow_group_access
-        groups = {os.getegid(), *os.getgroups()}
-        #: True if the file is readable by a group that this process belongs to.
-        self._shared = bool(self._mode & stat.S_IRGRP) and status.st_gid in groups
 
     def require_private(self) -> None:
         """Check that the file is safe for a secret: no other user owns it, or can read or write it."""
-        if self._mode & stat.S_IRWXO:
+        access = self._access
+        if isinstance(access, ListedAccess):
+            self._refuse_accounts(access.readers | access.writers, "read")
+            return
+        if access.mode & stat.S_IRWXO:
             mode = 640 if self._allowed else 600
             raise ConfigError(
-                f"{self._name} can be read by others (mode {self._mode:04o}); run: chmod {mode} "
+                f"{self._name} can be read by others (mode {access.mode:04o}); run: chmod {mode} "
                 f"{self._path}, and replace the key if it may have been seen. allow_group_access permits "
                 "access by the file's group only: mount a Kubernetes secret with defaultMode 0440"
             )
-        if self._owner != os.geteuid() and not (self._allowed and self._shared):
+        if access.owner != access.this_user and not (self._allowed and access.is_shared):
             raise ConfigError(
-                f"{self._name} belongs to user {self._owner}, not to {os.geteuid()}; run as its owner, "
-                f"or make a copy of your own{self._owner_hint()}"
+                f"{self._name} belongs to user {access.owner}, not to {access.this_user}; run as its owner, "
+                f"or make a copy of your own{_owner_hint(access)}"
             )
-        if self._mode & stat.S_IRWXG and not self._allowed:
+        if access.mode & stat.S_IRWXG and not self._allowed:
             raise ConfigError(
-                f"{self._name} can be read by others in its group (mode {self._mode:04o}); "
+                f"{self._name} can be read by others in its group (mode {access.mode:04o}); "
                 f"run: chmod 600 {self._path}{_HINT}"
             )
 
     def require_trusted(self) -> None:
         """Check that the file is safe for a trusted public key: only this user and root can write it."""
-        if self._owner not in (os.geteuid(), 0) and not (self._allowed and self._shared):
+        access = self._access
+        if isinstance(access, ListedAccess):
+            self._refuse_accounts(access.writers, "written")
+            return
+        if access.owner not in (access.this_user, 0) and not (self._allowed and access.is_shared):
             raise ConfigError(
-                f"{self._name} belongs to user {self._owner}, who can put another key there; make a "
-                f"copy of your own{self._owner_hint()}"
+                f"{self._name} belongs to user {access.owner}, who can put another key there; make a "
+                f"copy of your own{_owner_hint(access)}"
             )
         writable = (
-            f"{self._name} has mode {self._mode:04o}, so others can put another key there; "
+            f"{self._name} has mode {access.mode:04o}, so others can put another key there; "
             f"run: chmod go-w {self._path}"
         )
-        if self._mode & stat.S_IWOTH:
+        if access.mode & stat.S_IWOTH:
             raise ConfigError(writable)
-        if self._mode & stat.S_IWGRP and not self._allowed:
+        if access.mode & stat.S_IWGRP and not self._allowed:
             raise ConfigError(writable + _HINT)
 
-    def _owner_hint(self) -> str:
-        if self._shared:
-            return _HINT
-        return "; allow_group_access accepts another user's file only if a group of this process can read it"
+    def _refuse_accounts(self, others: frozenset[str], verb: str) -> None:
+        if others:
+            user = f"*{self._access.this_user}"
+            steps = (f"/setowner {user}", "/reset", f"/inheritance:r /grant:r {user}:F")
+            commands = ", then ".join(f'icacls "{self._path}" {step}' for step in steps)
+            raise ConfigError(
+                f"{self._name} can be {verb} by others ({', '.join(sorted(others))}); run: {commands}"
+            )
+
+
+def _owner_hint(access: ModeAccess) -> str:
+    if access.is_shared:
+        return _HINT
+    return "; allow_group_access accepts another user's file only if a group of this process can read it"
 
 
 def _from_environment() -> bool:
@@ -118,12 +135,12 @@ def read_secret_file(
 def write_new_file(path: str | Path, what: str, content: bytes, *, mode: int = 0o600) -> None:
     """Create a file durably, or raise `ConfigError` and leave no new file behind. This call blocks."""
     try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
+        descriptor = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
         try:
             with os.fdopen(descriptor, "wb") as file:
                 file.write(content)
                 file.flush()
-                os.fsync(descriptor)
+                sync_file(descriptor)
             sync_directory(Path(path).parent)
         except BaseException:
             # A partial key would look corrupt and would block the next attempt.

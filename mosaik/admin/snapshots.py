@@ -17,6 +17,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from mosaik._system.paths import from_url_path
 from mosaik.admin.progress import warn
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
 from mosaik.primitives.encryption import Keys, keys_in_use
@@ -277,7 +278,7 @@ def find_data_dir(store_url: str) -> Path | None:
     url = StorageURL.parse(store_url)
     if url.host or not url.path:
         return None
-    path = Path(url.path)
+    path = from_url_path(url.path)
     with suppress(OSError):
         if (path.parent / "snapshots").is_dir():
             return path.parent

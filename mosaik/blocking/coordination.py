@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from mosaik import coordination as aio
-from mosaik._util.gevent import caller_liveness
+from mosaik._system.gevent import caller_liveness
 from mosaik.blocking.client import Client
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import Handle, call, iterate, read, unwrap, waits

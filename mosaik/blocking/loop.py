@@ -12,11 +12,11 @@ releases what the task acquired.
 
 *Fork.* A fork first pauses the loop between two callbacks, so that the child inherits no lock that the
 loop's thread holds, for example inside OpenSSL. The child gets a new `LoopThread`. It never runs or frees
-the parent's, because finalizing those tasks would run their cleanup code. `mosaik._util.descriptors`
+the parent's, because finalizing those tasks would run their cleanup code. `mosaik._system.descriptors`
 takes the parent's sockets away from the child.
 
 *gevent.* The loop's thread is always a native one, and a caller waits without blocking other greenlets.
-See `mosaik._util.gevent`.
+See `mosaik._system.gevent`.
 
 *Exit.* After the last non-daemon thread has ended, the unfinished calls are cancelled, and the open
 resources are closed, newest first.
@@ -29,14 +29,14 @@ import asyncio
 import atexit
 import ctypes
 import logging
-import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
-from mosaik._util.descriptors import track_loop
-from mosaik._util.gevent import Latch, forward_logs, has_gevent, native_rlock, unpatched
+from mosaik._system.descriptors import track_loop
+from mosaik._system.forks import register_at_fork
+from mosaik._system.gevent import Latch, forward_logs, has_gevent, native_rlock, unpatched
 from mosaik._util.loops import LastingExecutor, new_event_loop
 from mosaik.errors import ConfigError, GroupTerminated
 
@@ -247,7 +247,7 @@ def _after_fork_in_child() -> None:
     _current = LoopThread()
 
 
-os.register_at_fork(
+register_at_fork(
     before=lambda: current().pause(),
     after_in_parent=lambda: current().resume(),
     after_in_child=_after_fork_in_child,

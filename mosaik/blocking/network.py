@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
 from mosaik import network as aio
-from mosaik._util.gevent import has_gevent
+from mosaik._system.gevent import has_gevent
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import (
     Attribute,

@@ -31,14 +31,14 @@ from importlib.util import find_spec
 from ipaddress import IPv4Interface, ip_address
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from mosaik._util.gevent import has_gevent
+from mosaik._system.gevent import has_gevent
+from mosaik._system.interfaces import is_running
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.loops import run_to_completion
 from mosaik._util.pacing import PacedSelector
 from mosaik.errors import ConfigError, NetworkError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.address import HostPort
-from mosaik.transport.announce import is_running
 
 if TYPE_CHECKING:
     from zeroconf import Zeroconf

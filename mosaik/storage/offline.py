@@ -8,9 +8,10 @@ import os
 from collections.abc import Generator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from pwd import getpwuid
 from shlex import quote
 
+from mosaik._system.paths import from_url_path
+from mosaik._system.users import is_root, user_name
 from mosaik.errors import StorageUnavailable
 from mosaik.storage.registry import examine_storage, load_plugin, normal_url, open_existing
 from mosaik.storage.store.pool import Store
@@ -37,18 +38,15 @@ def require_file_owner(
     unable to read files that root created, and the node's next start would fail.
     """
     url = normal_url(where)
-    if os.geteuid() != 0 or url.host:
+    if not is_root() or url.host:
         return
-    path = Path(url.path)
+    path = from_url_path(url.path)
     if not url.path and data_dir is not None:
         scheme = url.scheme.rpartition("+")[2]
         path = Path(data_dir, scheme + getattr(load_plugin(scheme), "suffix", ""))
     if not path.name or not path.exists() or (user := path.stat().st_uid) == 0:
         return
-    try:
-        name = getpwuid(user).pw_name
-    except KeyError:  # A container knows few of the host's users.
-        name = f"#{user}"
+    name = user_name(user)
     raise StorageUnavailable(
         f"the store belongs to the user {name}, who could not open it any more once root has; run this as "
         f"that user: sudo -u {quote(name)} ...",

@@ -30,7 +30,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from mosaik._util.descriptors import track_files
+from mosaik._system.descriptors import track_files
 from mosaik.errors import (
     ConfigError,
     StorageUnavailable,

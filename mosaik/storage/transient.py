@@ -5,7 +5,7 @@ import re
 from errno import EDQUOT, ENOSPC
 from typing import Final
 
-from mosaik._util.shortage import with_causes
+from mosaik._system.shortage import with_causes
 from mosaik.errors import StorageError, StorageFull, StorageLost
 
 #: The drivers of an application's store share no classes, but name theirs alike. A false match only

@@ -3,7 +3,7 @@
 The form is ``scheme://[user[:password]@host[:port]]/absolute/path[?option=value&...]``, so a local
 path follows three slashes. A path is never relative, because the program may be started from
 another directory next time. A scheme alone, such as ``"lmdb"``, names a store in the node's data
-directory.
+directory. On Windows a path begins with its drive: ``lmdb:///C:/data/log``.
 """
 
 import re
@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import msgspec
 
+from mosaik._system.paths import from_url_path, starts_with_drive, to_url_path
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError
 
@@ -123,6 +124,8 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
                 f"{quoted} is neither a backend's name (such as lmdb) nor a URL of the form "
                 f"scheme:///absolute/path?option=value; a scheme has small letters, digits and +.- only"
             )
+        if starts_with_drive(rest):  # as from f"sqlite://{path}"
+            rest = f"/{rest}"
         hosts = ""
         if listed := _HOST_LIST.fullmatch(rest):  # urlsplit knows only one host.
             # As in urlsplit, case matters only after a "%": in a socket's path or an IPv6 zone.
@@ -145,6 +148,8 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
                 raise ConfigError(f"option {key!r} occurs more than once in the URL of {name!r}")
             query[key] = f"{query[key]},{value}" if key in query else value
         path = unquote(parts.path)
+        if starts_with_drive(path[1:]):
+            path = to_url_path(from_url_path(path))
         return cls(
             scheme=name,
             path="" if path == "/" else path,
@@ -169,7 +174,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
         """
         if not path.is_absolute():
             raise ConfigError(f"the path of a storage URL must be absolute, not {str(path)!r}")
-        return cls(scheme=scheme, path=str(path), query=dict(query or {}))
+        return cls(scheme=scheme, path=to_url_path(path), query=dict(query or {}))
 
     def file_path(self) -> Path | None:
         """Return the path of a local store, or None for a bare name.
@@ -183,7 +188,7 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
                 f"two slashes, as in {self.scheme}:///{self.host}{self.path}. For a store in the node's "
                 f"data directory, write only {self.scheme!r}"
             )
-        return Path(self.path) if self.path else None
+        return from_url_path(self.path) if self.path else None
 
     def text(self, *, password: bool = False) -> str:
         """Return the URL as text.
@@ -206,7 +211,8 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
             f"{quote(key, safe='')}={quote(value if password else mask_option(key, value), safe='/:*')}"
             for key, value in self.query.items()
         )
-        return f"{self.scheme}://{where}{quote(self.path)}" + (f"?{options}" if options else "")
+        path = quote(self.path, safe="/:" if starts_with_drive(self.path[1:]) else "/")
+        return f"{self.scheme}://{where}{path}" + (f"?{options}" if options else "")
 
     def __str__(self) -> str:
         return self.text()

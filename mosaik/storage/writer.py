@@ -38,6 +38,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
+from mosaik._system.forks import register_at_fork
 from mosaik._util.loops import io_executor
 from mosaik.errors import (
     CorruptEntry,
@@ -251,7 +252,7 @@ def _call(loop: asyncio.AbstractEventLoop, calls: list[tuple[Callable[[Any], Non
 workers: Final[dict[int, Worker]] = {}
 _lock: Final = ForkSafeLock()
 # A forked child has none of these threads, and may reuse the ids for other stores.
-os.register_at_fork(after_in_child=workers.clear)
+register_at_fork(after_in_child=workers.clear)
 
 
 class _OpenAttempt:

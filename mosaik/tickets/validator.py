@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, Protocol, runtime_checkable
 
+from mosaik._system.shortage import is_shortage
 from mosaik._util.logging import RateLimitedLog
-from mosaik._util.shortage import is_shortage
 from mosaik.errors import ConfigError, InvalidTicket
 from mosaik.primitives.ids import Digest, short
 from mosaik.primitives.peer import PeerEntry

@@ -17,15 +17,13 @@ these guesses as soon as it can, because each address that drops packets costs a
 This module sends no packets and resolves no names.
 """
 
-import fcntl
 import socket
-import struct
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from pathlib import Path
 from typing import Final
 
+from mosaik._system.interfaces import interface_addresses
 from mosaik.transport.address import HostPort
 
 _Ip = IPv4Address | IPv6Address
@@ -34,11 +32,6 @@ _Ip = IPv4Address | IPv6Address
 _MAX_ADDRESSES: Final = 8
 #: Documentation addresses (RFC 5737, RFC 3849), to which only a default route leads.
 _DEFAULT_ROUTE_PROBES: Final = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
-#: From netdevice(7).
-_SIOCGIFFLAGS: Final = 0x8913
-_SIOCGIFADDR: Final = 0x8915
-_IFF_RUNNING: Final = 0x40
-_IFREQ: Final = struct.Struct("16s24x")
 
 
 class AnnouncedAddresses:
@@ -85,7 +78,7 @@ class AnnouncedAddresses:
             if known := self._filter_usable([*linked, *self._routes(self._bootstrap)]):
                 return known
             default = sorted(self._routes(_DEFAULT_ROUTE_PROBES), key=lambda host: -host.version)
-            return self._filter_usable([*default, *_interfaces(probe)]) or [self._loopback]
+            return self._filter_usable([*default, *interface_addresses(probe)]) or [self._loopback]
 
     def _routes(self, targets: Iterable[_Ip]) -> Iterator[_Ip]:
         """Yield the local address of the route to each target that has a route."""
@@ -124,27 +117,3 @@ def _is_assigned(host: _Ip) -> bool:
         probe.bind((str(host), 0))
         return True
     return False
-
-
-def is_running(probe: socket.socket, interface: str) -> bool:
-    """Return True if a network interface exists, is up and has a carrier."""
-    with suppress(OSError):
-        reply = fcntl.ioctl(probe, _SIOCGIFFLAGS, _IFREQ.pack(interface.encode()))
-        return bool(struct.unpack_from("H", reply, 16)[0] & _IFF_RUNNING)
-    return False
-
-
-def _interfaces(probe: socket.socket) -> Iterator[_Ip]:
-    """Yield the primary IPv4 address and the IPv6 addresses of each running interface."""
-    running: set[str] = set()
-    for _, name in socket.if_nameindex():
-        request = _IFREQ.pack(name.encode())
-        with suppress(OSError):  # the interface was removed, or has no IPv4 address
-            if is_running(probe, name):
-                running.add(name)
-                yield IPv4Address(fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24])
-    with suppress(FileNotFoundError):  # IPv6 is turned off
-        for line in Path("/proc/thread-self/net/if_inet6").read_text().splitlines():
-            digits, *_, name = line.split()
-            if name in running:
-                yield IPv6Address(int(digits, 16))

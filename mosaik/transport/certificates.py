@@ -17,19 +17,21 @@ accepting side follows its host's OpenSSL configuration. The dialling side offer
 host allows that, and otherwise, or if the peer refuses, follows its host's configuration too.
 """
 
-import os
+import secrets
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
-from tempfile import TemporaryFile
-from typing import IO, Any, Final
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import NameOID
 
+from mosaik._system.files import file_in_memory
 from mosaik.errors import ConfigError, ProtocolViolation
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
@@ -156,26 +158,28 @@ def _context(role: int, secret: SecretKey) -> ssl.SSLContext:
 
 
 def _load_certificate(context: ssl.SSLContext, secret: SecretKey) -> None:
-    pem = _leaf(secret).public_bytes(serialization.Encoding.PEM)
-    pem += secret.private_key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
+    """Load the node's certificate and key through a file, because `load_cert_chain` accepts only paths.
+
+    A file in memory is preferred, since a container may have no writable directory. On a disk, the key is
+    encrypted with a random password that never leaves this call.
+    """
+    with suppress(OSError), file_in_memory(_pem(secret, serialization.NoEncryption())) as anonymous:
+        context.load_cert_chain(anonymous)
+        return
+    password = secrets.token_hex(32).encode()
     try:
-        with _file_in_memory() as file:
-            file.write(pem)
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        with TemporaryDirectory(prefix="mosaik-", ignore_cleanup_errors=True) as directory:
+            path = Path(directory, "certificate.pem")
+            path.write_bytes(_pem(secret, serialization.BestAvailableEncryption(password)))
+            context.load_cert_chain(path, password=password)
     except OSError as error:
         raise ConfigError(f"the node's certificate cannot be loaded: {error}") from error
 
 
-def _file_in_memory() -> IO[bytes]:
-    """Return an anonymous in-memory file, because `load_cert_chain` accepts only paths."""
-    if hasattr(os, "memfd_create"):
-        return os.fdopen(os.memfd_create("mosaik-certificate"), "wb", buffering=0)
-    # Portable Python builds, such as conda-forge's, target a C library without `memfd_create`.
-    return TemporaryFile(buffering=0, dir="/dev/shm")
+def _pem(secret: SecretKey, encryption: serialization.KeySerializationEncryption) -> bytes:
+    pem = serialization.Encoding.PEM
+    key = secret.private_key.private_bytes(pem, serialization.PrivateFormat.PKCS8, encryption)
+    return _leaf(secret).public_bytes(pem) + key
 
 
 def read_peer_id(connection: ssl.SSLObject) -> PeerId:

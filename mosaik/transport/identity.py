@@ -14,8 +14,10 @@ from pathlib import Path
 from threading import RLock
 from typing import Final, Self
 
-from mosaik._util.file_lock import FileLock, LockHeld
-from mosaik._util.fs import HeldDirectory, sync_directory
+from mosaik._system.file_lock import FileLock, LockHeld
+from mosaik._system.files import open_file
+from mosaik._system.fs import HeldDirectory, make_private_directory
+from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
@@ -80,7 +82,8 @@ class Identity:
         """
         directory = Path(path).absolute()
         try:
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            directory.parent.mkdir(parents=True, exist_ok=True)
+            make_private_directory(directory)
         except OSError as error:
             if isinstance(error, FileExistsError) and (link := Path(error.filename)).is_symlink():
                 raise ConfigError(
@@ -173,10 +176,10 @@ def write_key_file(path: Path, secret: SecretKey) -> None:
     # file.
     temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(8)}")
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             os.write(descriptor, secret.reveal().hex().encode() + b"\n")
-            os.fsync(descriptor)
+            sync_file(descriptor)
         finally:
             os.close(descriptor)
         os.link(temporary, path)  # unlike rename, link fails if the key exists

@@ -11,7 +11,8 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from mosaik._util.descriptors import new_socket, track_loop, track_socket, tracking
+from mosaik._system.descriptors import new_socket, track_loop, track_socket, tracking
+from mosaik._system.sockets import allow_rebinding, watch_readable
 from mosaik._util.loops import run_in_thread
 from mosaik._util.pacing import Budget
 from mosaik.errors import NetworkError
@@ -42,7 +43,7 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
         )
         family, _, _, _, sockaddr = results[0]
         listener = new_socket(family, protocol=socket.IPPROTO_TCP)
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        allow_rebinding(listener)
         listener.bind(sockaddr)
         listener.listen(1024)
     except OSError as error:
@@ -81,10 +82,10 @@ class Listener:
 
     def _listen(self) -> None:
         self._retry_timer = None
-        self._loop.add_reader(self._socket, self._on_readable)
+        self._unwatch = watch_readable(self._loop, self._socket, self._on_readable)
 
     def _pause(self, seconds: float) -> None:
-        self._loop.remove_reader(self._socket)
+        self._unwatch()
         self._retry_timer = self._loop.call_later(seconds, self._listen)
 
     def _on_readable(self) -> None:
@@ -116,5 +117,5 @@ class Listener:
             self._retry_timer.cancel()
             self._retry_timer = None
         if self._socket.fileno() >= 0:
-            self._loop.remove_reader(self._socket)
+            self._unwatch()
             self._socket.close()

@@ -15,7 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from mosaik._util.gevent import unpatched
+from mosaik._system.gevent import unpatched
 from mosaik._util.loops import LastingExecutor
 from mosaik.transport.address import HostPort
 

@@ -73,7 +73,7 @@ def test_node_and_mdns_are_refused_under_gevent(call: str, remedy: str) -> None:
 def test_locks_that_native_threads_share_stay_native_under_gevent() -> None:
     program = (
         "from _thread import RLock; from gevent import monkey; monkey.patch_all(); "
-        "from mosaik._util import descriptors, loops; "
+        "from mosaik._system import descriptors; from mosaik._util import loops; "
         "future = loops.LastingExecutor().submit(int); "
         "print(type(descriptors.tracking) is type(future._condition._lock) is RLock)"
     )

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from mosaik import GroupKey
-from mosaik._util.descriptors import new_socket, track_socket, tracking
+from mosaik._system.descriptors import new_socket, track_socket, tracking
 from mosaik.machines import Counter
 from mosaik.storage import SqliteLogStore, open_storage
 from mosaik.storage.adapter.plugin import open_instance

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.syncs import sync_directory
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_table, print_result, printable

@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
-import resource
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
+from mosaik._system.limits import open_files_limit
 from mosaik._util.logging import RateLimitedLog
 from mosaik.config import ClientsSection
 from mosaik.errors import CodecError, InvalidTicket, LinkClosed, PermissionDenied, StorageError
@@ -229,8 +229,8 @@ class ClientAcceptor:
         count = sum(map(len, self._services.values()))
         if count >= self._limits.max_clients:
             return f"it serves at most {self._limits.max_clients} clients ([clients] max_clients)"
-        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        if count + _RESERVED_FILES >= files != resource.RLIM_INFINITY:
+        files = open_files_limit()
+        if count + _RESERVED_FILES >= files:
             return f"it serves {count} clients and may open only {files} files (ulimit -n)"
         return ""
 

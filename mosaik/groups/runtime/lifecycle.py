@@ -37,8 +37,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik._system.shortage import may_be_shortage
 from mosaik._util.pacing import Backoff
-from mosaik._util.shortage import may_be_shortage
 from mosaik.consensus import Consensus, Leave, TransferLeadership, View
 from mosaik.errors import (
     ApplyError,

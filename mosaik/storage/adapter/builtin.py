@@ -19,8 +19,8 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, ClassVar, Final, TypeGuard
 
-from mosaik._util.descriptors import track_files
-from mosaik._util.fs import make_directory
+from mosaik._system.descriptors import track_files
+from mosaik._system.fs import make_directory
 from mosaik.errors import ConfigError, StorageClosed, StorageMismatch
 from mosaik.storage.adapter.engine import WINDOW
 from mosaik.storage.engine import Change, Engine, Location

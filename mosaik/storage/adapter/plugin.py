@@ -24,7 +24,8 @@ from typing import Any, Final, TypeGuard
 
 import msgspec
 
-from mosaik._util.fs import make_directory
+from mosaik._system.fs import make_directory
+from mosaik._system.paths import to_local_text, to_url_path
 from mosaik.errors import ConfigError, MosaikError, StorageUnavailable
 from mosaik.storage.adapter.builtin import LogStore, is_native, plugin_of
 from mosaik.storage.adapter.engine import RemoteStorageEngine, StorageEngine
@@ -63,7 +64,9 @@ def instance_url(store: AnyStorage) -> str:
     """Return the URL that describes an instance. It can open the store if the path is the only argument."""
     name = f"{type(store).__module__}:{type(store).__qualname__}"
     path = path_of(store)
-    return StorageURL(scheme=_PYTHON, path=str(path or ""), query={"class": name}).text()
+    return StorageURL(
+        scheme=_PYTHON, path=to_url_path(path) if path else "", query={"class": name}
+    ).text()
 
 
 def opens_by_url(url: StorageURL) -> bool:
@@ -193,7 +196,7 @@ class ClassPlugin(Plugin[Any]):
         if url.host:
             arguments = [msgspec.structs.replace(url, query={}).text(password=True)]
         elif url.path:
-            arguments = [url.path]
+            arguments = [to_local_text(url.path)]
         elif (location := _location_of(cls)) is not None and location.default is location.empty:
             if data_dir is None:
                 raise ConfigError(

@@ -4,7 +4,7 @@ A prune has to write before it frees anything. An engine therefore refuses to ap
 is still left, and lets commits without segments use that reserve.
 """
 
-import os
+import shutil
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -27,11 +27,11 @@ class FreeSpace:
 
     def spare(self) -> int:
         """Return the free bytes beyond the reserve. The result is negative if the reserve is in use."""
-        space = os.statvfs(self._path)
+        space = shutil.disk_usage(self._path)
         reserve = self._reserve
         if reserve is None:
-            reserve = min(_RESERVE, space.f_blocks * space.f_frsize // 8)
-        return space.f_bavail * space.f_frsize - reserve
+            reserve = min(_RESERVE, space.total // 8)
+        return space.free - reserve
 
     def take(self, size: int, *, pending: int = 0) -> bool:
         """Account for a write, and return True if it leaves the reserve free.

@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from itertools import count
 from pathlib import Path
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.syncs import sync_directory, sync_file
 
 
 class SavedCopy(ABC):
@@ -100,8 +100,8 @@ def copy_synced(source: Path, target: Path, *, mode: int | None = None) -> None:
     shutil.copyfile(source, target)
     if mode is not None:
         target.chmod(mode)
-    with target.open("rb") as file:
-        os.fsync(file.fileno())
+    with target.open("r+b") as file:
+        sync_file(file.fileno())
 
 
 def _link_all(files: Sequence[Path], directory: Path) -> None:
@@ -115,5 +115,5 @@ def _link_all(files: Sequence[Path], directory: Path) -> None:
 
 def rename_synced(source: Path, target: Path) -> None:
     """Rename a file or a directory durably."""
-    source.rename(target)
+    source.replace(target)
     sync_directory(target.parent)

@@ -7,7 +7,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.files import open_movable
+from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._util.loops import io_executor, run_io
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable
 from mosaik.primitives.ids import short
@@ -60,7 +61,7 @@ async def _write(
 
     size = 0
     async with aiofiles.open(
-        partial, "xb", opener=_open_for_owner, executor=io_executor(path.parent)
+        partial, "xb", opener=open_movable, executor=io_executor(path.parent)
     ) as file:
         try:
             async for piece in pieces:
@@ -80,13 +81,9 @@ def _already_exists(path: Path) -> StorageUnavailable:
     return StorageUnavailable(f"{path} exists already; a backup never overwrites a file")
 
 
-def _open_for_owner(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
-
-
 def _publish(descriptor: int, partial: Path, path: Path) -> None:
     """Sync the file and give it its final name durably, without replacing a file created meanwhile."""
-    os.fsync(descriptor)
+    sync_file(descriptor)
     try:
         # Unlike a rename, a link fails if the target exists.
         os.link(partial, path)

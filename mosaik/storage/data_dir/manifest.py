@@ -17,7 +17,10 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from mosaik._util.fs import make_directory, sync_directory
+from mosaik._system.fs import make_directory
+from mosaik._system.paths import from_url_path, to_url_path
+from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._system.users import copy_owner, is_root
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable, UnexpectedStore
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.store.fork_safety import ForkSafeLock
@@ -116,11 +119,11 @@ class Manifest:
                 file.write(msgspec.json.encode(entry) + b"\n")
                 file.flush()
                 # The node's user must still be able to use a file that root wrote.
-                if os.geteuid() == 0:
+                if is_root():
                     owner = self._directory.stat()
                     with suppress(PermissionError):
-                        os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
-                os.fsync(file.fileno())
+                        copy_owner(owner, file.fileno())
+                sync_file(file.fileno())
             draft.replace(path)
             sync_directory(self._directory)
 
@@ -239,7 +242,9 @@ def _location(url: str) -> object:
         parsed = StorageURL.parse(url)
     except ConfigError:
         return url
-    path = os.path.realpath(parsed.path) if parsed.path and not parsed.host else parsed.path
+    path = parsed.path
+    if path and not parsed.host:
+        path = to_url_path(Path(os.path.realpath(from_url_path(path))))
     scheme = parsed.scheme.rpartition("+")[2]
     names = parsed.query if parsed.host and scheme not in _KNOWN_SERVERS else _SELECTING_OPTIONS
     selecting = {name: parsed.query.get(name) for name in names}

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from mosaik._util.fs import make_directory
+from mosaik._system.fs import make_directory
 from mosaik.errors import StorageUnavailable
 from mosaik.primitives.ids import FAMILY_SIZE
 

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 
 import aiofiles
 
-from mosaik._util.fs import make_directory, sync_directory
+from mosaik._system.files import open_movable
+from mosaik._system.fs import make_directory
+from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._util.loops import io_executor, run_io, run_to_completion
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots.contract import READ_SIZE, is_valid_name, require_valid_name
@@ -123,7 +125,7 @@ class FileSnapshotStore:
 
         async def open_file() -> None:
             file = await aiofiles.open(
-                path, mode, opener=_open_for_owner, executor=io_executor(self.directory)
+                path, mode, opener=open_movable, executor=io_executor(self.directory)
             )
             opened.append(cast("AsyncBufferedReader", file))
 
@@ -150,13 +152,9 @@ class FileSnapshotStore:
             ) from error
 
 
-def _open_for_owner(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
-
-
 async def _sync(directory: Path, file: AsyncBufferedReader) -> None:
     await file.flush()
-    await run_io(directory, lambda: os.fsync(file.fileno()))
+    await run_io(directory, lambda: sync_file(file.fileno()))
 
 
 def _publish(partial: Path, path: Path) -> None:

@@ -31,9 +31,10 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import Final, NamedTuple
 
-from mosaik._util.file_lock import FileLock
-from mosaik._util.fs import HeldDirectory, stat_if_exists, sync_directory
-from mosaik._util.shortage import may_be_shortage
+from mosaik._system.file_lock import FileLock
+from mosaik._system.fs import HeldDirectory, stat_if_exists
+from mosaik._system.shortage import may_be_shortage
+from mosaik._system.syncs import sync_directory
 from mosaik.errors import StorageError, StorageLost, UnexpectedStore
 from mosaik.storage.engine import Change, Engine, ListsFiles
 from mosaik.storage.store.fork_safety import close_engine, register_engine

@@ -18,7 +18,6 @@ that thread does not exist in the child. `ForkSafeLock` is reset in the child.
 from __future__ import annotations
 
 import ctypes
-import os
 import weakref
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
@@ -26,6 +25,7 @@ from pathlib import Path
 from threading import RLock
 from typing import Final
 
+from mosaik._system.forks import register_at_fork
 from mosaik.storage.engine import Engine
 
 #: The suffixes that engines append to a store's file name for the files that they keep open.
@@ -72,7 +72,7 @@ def close_engine(engine: Engine) -> None:
 def store_file_matcher(
     store: Path | None, patterns: Sequence[str] = ("*",)
 ) -> Callable[[Path], bool]:
-    """Return a predicate for the resolved paths of a store's files; see `mosaik._util.descriptors`.
+    """Return a predicate for the resolved paths of a store's files; see `mosaik._system.descriptors`.
 
     ``patterns`` name the engine's files in a directory, which may also hold the application's.
     """
@@ -99,4 +99,4 @@ def _after_fork_in_child() -> None:
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(engine))
 
 
-os.register_at_fork(after_in_child=_after_fork_in_child)
+register_at_fork(after_in_child=_after_fork_in_child)

@@ -23,9 +23,11 @@ from glob import escape
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik._util.descriptors import track_files
-from mosaik._util.file_lock import FileLock, LockHeld
-from mosaik._util.fs import make_directory, sync_directory
+from mosaik._system.descriptors import track_files
+from mosaik._system.file_lock import FileLock, LockHeld
+from mosaik._system.fs import make_directory
+from mosaik._system.paths import to_url_path
+from mosaik._system.syncs import sync_directory
 from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.storage.engine import INTERRUPTS, Engine, Fenced, Layout, Probe, SavesCopy
@@ -116,7 +118,7 @@ class StoreFiles:
             self.path: Final = named.resolve()
         except (OSError, RuntimeError) as error:
             raise StorageUnavailable(f"{named} cannot be resolved: {error}") from error
-        self.url: Final = f"{scheme}://{self.path}"
+        self.url: Final = f"{scheme}://{to_url_path(self.path)}"
         self._scheme = scheme
         self._named = named
         self._layout = layout

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Sequence
 from functools import partial
 from threading import Lock
@@ -11,6 +10,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from mosaik._system.forks import register_at_fork
 from mosaik.errors import ConfigError, StorageClosed, StorageError, StorageLocked
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
@@ -54,7 +54,7 @@ def _clear_in_child() -> None:
     _lock.release()
 
 
-os.register_at_fork(
+register_at_fork(
     before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_clear_in_child
 )
 

@@ -45,7 +45,7 @@ from pathlib import Path
 
 import msgspec
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.syncs import sync_directory, sync_file
 from mosaik.errors import CorruptEntry, StorageError
 from mosaik.primitives.ids import short
 from mosaik.storage.engine import Engine, Fenced
@@ -115,8 +115,8 @@ def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path
     draft = path.with_name(f"{path.name}.draft")
     shutil.copyfile(newest_path, draft)
     with draft.open("rb") as file:
-        os.fsync(file.fileno())
-    draft.rename(path)
+        sync_file(file.fileno())
+    draft.replace(path)
     sync_directory(path.parent)
 
 
@@ -128,7 +128,7 @@ def _archive_watermark(path: Path, header: Header) -> None:
     if archived is not None and archived.write_epoch >= header.write_epoch:
         path.unlink()
     else:
-        path.rename(archive)
+        path.replace(archive)
 
 
 def _refuse_rollback(

@@ -47,7 +47,7 @@ def _syncs_nothing(*_: object) -> None:
 
 def _forgets_directories(name: str, _: Path) -> None:
     """Sync files, but not their directories."""
-    from mosaik._util import fs
+    from mosaik._system import fs
     from mosaik.storage.store.format import watermark
 
     modules: list[Any] = [fs, watermark]

@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
 
-from mosaik._util.fs import make_directory, sync_directory
+from mosaik._system.fs import make_directory
+from mosaik._system.syncs import sync_directory
 from mosaik.errors import StorageFull
 from mosaik.storage import Batch
 

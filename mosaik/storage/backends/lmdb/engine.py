@@ -46,6 +46,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import struct
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
@@ -56,9 +57,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from mosaik._util.descriptors import close_on_exec
-from mosaik._util.file_lock import EngineLock
-from mosaik._util.fs import rewrite_and_sync, sync_directory
+from mosaik._system.descriptors import close_on_exec
+from mosaik._system.disk_space import allocated_size, means_disk_full
+from mosaik._system.file_lock import EngineLock
+from mosaik._system.files import write_at
+from mosaik._system.syncs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.contract import Capability, Description
@@ -301,7 +304,7 @@ class LmdbEngine:
             )
             in_map = self._max_map_size - self._max_map_size // _MAP_RESERVE - used
             # The free pages inside the file count as space, too.
-            on_disk = self._data.stat().st_blocks * 512 - used + self._space.spare()
+            on_disk = allocated_size(self._data) - used + self._space.spare()
             if size > in_map:
                 raise self._map_full()
             if size > on_disk:
@@ -318,7 +321,7 @@ class LmdbEngine:
             return
         try:
             with self._data.open("r+b", buffering=0) as file:
-                self._ahead += os.pwrite(file.fileno(), bytes(step), end)
+                self._ahead += write_at(file.fileno(), bytes(step), end)
         except OSError as error:
             if error.errno in {errno.ENOSPC, errno.EDQUOT}:
                 raise StorageFull("the disk is full", url=self._url) from error
@@ -349,9 +352,8 @@ class LmdbEngine:
         writes them again.
         """
         if error.code != errno.EIO:
-            return error.code in {errno.ENOSPC, errno.EDQUOT}
-        space = os.statvfs(self._path)
-        return space.f_bavail * space.f_frsize < segment_bytes(changes) + _TREE_OVERHEAD
+            return means_disk_full(error.code)
+        return shutil.disk_usage(self._path).free < segment_bytes(changes) + _TREE_OVERHEAD
 
     def _is_usable(self) -> bool:
         """Return whether the store is still usable after a failed commit, which then had no effect.

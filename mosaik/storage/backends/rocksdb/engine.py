@@ -28,11 +28,9 @@ which may be never, because a log's new keys do not overlap its old ones. So the
 compaction itself. It runs on a thread, so that the next append does not wait for it.
 """
 
-import ctypes
 import logging
 import os
 import re
-import resource
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -43,8 +41,10 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from mosaik._util.file_lock import EngineLock
-from mosaik._util.fs import stat_if_exists
+from mosaik._system.file_lock import EngineLock
+from mosaik._system.forks import skip_native_exit_handlers
+from mosaik._system.fs import stat_if_exists
+from mosaik._system.limits import open_files_limit
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -103,20 +103,9 @@ _RECOVERY_MODE: Final = "kTolerateCorruptedTailRecords"
 _opener_pids: Final[set[int]] = set()
 _logger = logging.getLogger(__name__)
 
-
-def _skip_native_exit_handlers() -> None:
-    """Make a forked child end with `_exit` once the interpreter has shut down.
-
-    RocksDB's static destructors clean up after its background threads, which a fork does not copy. With
-    rocksdict 0.3.29 they occasionally crash the child. glibc's `on_exit` handlers receive the exit
-    status, and the newest runs first.
-    """
-    if _opener_pids and hasattr(_libc, "on_exit"):
-        _libc.on_exit(_libc["_exit"], None)
-
-
-_libc: Final = ctypes.CDLL(None)
-os.register_at_fork(after_in_child=_skip_native_exit_handlers)
+# RocksDB's static destructors clean up after its background threads, which a fork does not copy. With
+# rocksdict 0.3.29 they occasionally crash the child.
+skip_native_exit_handlers(when=lambda: bool(_opener_pids))
 
 
 class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -428,8 +417,7 @@ def _options(options: RocksdbOptions) -> Any:
     # A compaction after a prune rewrites the file that holds the boundary, so files are small.
     opts.set_target_file_size_base(options.write_buffer)
     # By default every table file stays open, and a long log takes the application's last descriptor.
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    opts.set_max_open_files(min(limit, 1 << 20) // _DESCRIPTOR_SHARE)
+    opts.set_max_open_files(min(open_files_limit(), 1 << 20) // _DESCRIPTOR_SHARE)
     opts.set_table_cache_num_shard_bits(0)  # Each shard would round its share up.
     opts.set_max_file_opening_threads(1)
     opts.set_max_manifest_file_size(_BOOKKEEPING_SIZE)

@@ -28,13 +28,13 @@ RocksDB's refusal stands.
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mosaik._util.shortage import is_shortage
+from mosaik._system.shortage import is_shortage
+from mosaik._system.syncs import sync_file
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.rocksdb import wal
 from mosaik.storage.backends.saved_copy import SavedDirectory, rename_synced
@@ -156,7 +156,7 @@ def truncate_torn_batch(directory: Path) -> bool:
     with truncated.open("wb") as file:
         file.write(content[:end])
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     rename_synced(truncated, newest)
     _logger.warning("%s: removed a torn last write, which was never acknowledged", newest)
     return True

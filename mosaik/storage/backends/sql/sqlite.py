@@ -37,8 +37,9 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik._util.file_lock import EngineLock
-from mosaik._util.fs import rewrite_and_sync, sync_directory
+from mosaik._system.file_lock import EngineLock
+from mosaik._system.files import open_file
+from mosaik._system.syncs import rewrite_and_sync, sync_directory
 from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.sql.appends import ROWS_PER_INSERT, appended_rows
@@ -428,7 +429,7 @@ def _count_valid_frames(cursor: sqlite3.Cursor) -> int:
 def _create_file(path: Path, url: str) -> None:
     """Create the database file with mode 0600, which SQLite also applies to its sidecar files."""
     try:
-        os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+        os.close(open_file(path, os.O_RDWR | os.O_CREAT, 0o600))
     except OSError as error:
         raise StorageUnavailable(
             f"{path} cannot be written: {error.strerror}; make it writable by this user, "

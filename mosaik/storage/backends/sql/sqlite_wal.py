@@ -31,7 +31,7 @@ from itertools import product
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.syncs import sync_directory
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.saved_copy import SavedCopy, copy_synced, rename_synced
 

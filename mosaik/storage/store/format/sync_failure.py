@@ -24,7 +24,6 @@ directory has no watermark, and its record ends with the process.
 """
 
 import errno
-import os
 import re
 import shutil
 from contextlib import suppress
@@ -32,7 +31,8 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from mosaik._util.fs import make_directory, sync_directory
+from mosaik._system.fs import make_directory
+from mosaik._system.syncs import sync_directory, sync_file
 from mosaik.errors import MosaikError
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import Capability
@@ -184,6 +184,6 @@ def _replace_file(path: Path, content: bytes) -> None:
     with draft.open("wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     draft.replace(path)
     sync_directory(path.parent)

@@ -29,7 +29,8 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 from zlib import crc32
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.files import OPEN_FILES_ARE_PINNED, open_file, read_at, write_at
+from mosaik._system.syncs import sync_data, sync_directory, sync_file
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch, StorageUnavailable
 from mosaik.primitives.hard_state import LogId
 
@@ -144,12 +145,15 @@ class Watermark:
         descriptor = -1
         try:
             temporary.unlink(missing_ok=True)
-            descriptor = os.open(
-                temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600
-            )
-            os.pwrite(descriptor, image, 0)
-            os.fsync(descriptor)
-            temporary.rename(path)
+            descriptor = open_file(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+            write_at(descriptor, image, 0)
+            sync_file(descriptor)
+            if OPEN_FILES_ARE_PINNED:
+                os.close(descriptor)
+                descriptor = -1
+            temporary.replace(path)
+            if OPEN_FILES_ARE_PINNED:
+                descriptor = open_file(path, os.O_RDWR)
             sync_directory(path.parent)
         except OSError as error:
             if descriptor >= 0:
@@ -161,7 +165,7 @@ class Watermark:
     def open(cls, path: Path) -> Self | None:
         """Open a watermark, or return None if the file does not exist."""
         try:
-            descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+            descriptor = open_file(path, os.O_RDWR)
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -186,8 +190,8 @@ class Watermark:
         """
         # Rewrite the file: after a failed sync, the kernel may consider pages clean that are not on
         # the disk.
-        os.pwrite(self._descriptor, _read_all(self._descriptor, self.path), 0)
-        os.fdatasync(self._descriptor)
+        write_at(self._descriptor, _read_all(self._descriptor, self.path), 0)
+        sync_data(self._descriptor)
 
     @property
     def has_marks(self) -> bool:
@@ -275,7 +279,9 @@ class Watermark:
             new._pending = self._marks | self._pending
             new._committed = self._committed
             new.flush()
-        draft.rename(self.path)
+        if OPEN_FILES_ARE_PINNED:
+            self.close()
+        draft.replace(self.path)
         sync_directory(self.path.parent)
 
     def close(self) -> None:
@@ -298,13 +304,13 @@ class Watermark:
 
     def _grow(self) -> _Pair:
         pair = _Pair(self._count)
-        os.pwrite(self._descriptor, _EMPTY * 2, 2 * SLOT_SIZE * pair.position)
+        write_at(self._descriptor, _EMPTY * 2, 2 * SLOT_SIZE * pair.position)
         self._count += 1
         return pair
 
     def _put(self, pair: _Pair, kind: int, body: bytes) -> None:
         offset, slot = pair.next_slot(kind, body)
-        os.pwrite(self._descriptor, slot, offset)
+        write_at(self._descriptor, slot, offset)
         pair.advance(kind, body)
         self._unsynced = True
 
@@ -314,7 +320,7 @@ class Watermark:
         if is_retry:
             self.sync()
         else:
-            os.fdatasync(self._descriptor)
+            sync_data(self._descriptor)
         self._unsynced = self._sync_failed = False
 
 
@@ -331,7 +337,7 @@ def _read_all(descriptor: int, path: Path) -> bytes:
     if size > 2 * SLOT_SIZE * (MAX_LOGS + 1):
         raise CorruptEntry(0, f"the watermark {path} has {size} bytes, more than any store's")
     chunks: list[bytes] = []
-    while chunk := os.pread(descriptor, size, sum(map(len, chunks))):
+    while chunk := read_at(descriptor, size, sum(map(len, chunks))):
         chunks.append(chunk)
     return b"".join(chunks)
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mosaik._util.fs import sync_directory
+from mosaik._system.syncs import sync_directory
 from mosaik._util.prctl import PARENT_DEATH_SIGNAL, PTRACER, prctl
 from mosaik.config import Config
 from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable

@@ -1,50 +1,34 @@
-"""File system helpers for durability.
-
-Syncing a file makes its contents durable, but not its name. A new or renamed file survives a power
-loss only after its directory has been synced too.
-"""
+"""Directories, and whether a path still leads to what was opened."""
 
 import os
 import sys
 import weakref
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+
+from mosaik._system.forks import register_at_fork
+from mosaik._system.syncs import sync_directory
 
 
 def make_directory(path: Path) -> None:
     """Create a directory and its missing parents durably, accessible only to their owner."""
     missing = [each for each in (path, *path.parents) if not each.exists()]
     for each in reversed(missing):
-        each.mkdir(mode=0o700, exist_ok=True)
+        make_private_directory(each)
         sync_directory(each.parent)
     path.mkdir(exist_ok=True)  # Raises if the path exists and is not a directory.
 
 
-def sync_directory(path: Path) -> None:
-    """Make the creation, renaming and deletion of a directory's entries durable."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+def make_private_directory(path: Path) -> None:
+    """Create one directory that is accessible only to its owner, unless it exists."""
+    if sys.platform == "win32":
+        from mosaik._system import windows
 
-
-def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:
-    """Overwrite a file up to the offset ``end`` with its own contents and sync it, if it exists.
-
-    After a failed sync, the kernel may mark pages as clean that never reached the disk. A later
-    sync skips them unless they are written again.
-    """
-    try:
-        descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
-    except FileNotFoundError:
-        return
-    try:
-        at = 0
-        while block := os.pread(descriptor, min(1 << 20, end - at), at):
-            at += os.pwrite(descriptor, block, at)
-        os.fdatasync(descriptor)
-    finally:
-        os.close(descriptor)
+        if not path.exists():
+            with suppress(FileExistsError):
+                windows.create_private_directory(str(path))
+    path.mkdir(mode=0o700, exist_ok=True)
 
 
 def stat_if_exists(path: Path) -> os.stat_result | None:
@@ -61,21 +45,27 @@ def is_open_at(descriptor: int, path: Path) -> bool:
 
 
 class HeldDirectory:
-    """A directory that is kept open, to tell whether it was deleted or lives on elsewhere."""
+    """A directory that is kept open, to tell whether it was deleted or lives on elsewhere.
+
+    Windows neither moves nor deletes a directory in which a lock file is open, so there nothing is held.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self._descriptor = -1
+        self._finalizer: Callable[[], object] = lambda: None
         self._open()
 
     def _open(self) -> None:
-        self._descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        self._finalizer = weakref.finalize(self, os.close, self._descriptor)
-        self._finalizer.atexit = False  # A node may be closed later in the exit.
-        _held_directories.add(self)
+        if sys.platform != "win32":
+            self._descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
+            self._finalizer = finalizer = weakref.finalize(self, os.close, self._descriptor)
+            finalizer.atexit = False  # A node may be closed later in the exit.
+            _held_directories.add(self)
 
     def restore(self) -> None:
         """Create the directory again if it was deleted. Raise `OSError` if it was moved or unmounted."""
-        if is_open_at(self._descriptor, self.path):
+        if self._descriptor < 0 or is_open_at(self._descriptor, self.path):
             return
         if os.fstat(self._descriptor).st_nlink:
             raise OSError(f"the directory {self.path} was moved or unmounted")
@@ -97,4 +87,4 @@ def _close_in_child() -> None:
         directory.close()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+register_at_fork(after_in_child=_close_in_child)

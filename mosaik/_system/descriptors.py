@@ -32,7 +32,8 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet
 
-from mosaik._util.gevent import native_rlock, unpatched
+from mosaik._system.forks import register_at_fork
+from mosaik._system.gevent import native_rlock, unpatched
 
 #: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
 #: Reentrant, because a signal handler may fork.
@@ -58,7 +59,8 @@ def new_socket(family: int, *, protocol: int = 0) -> socket.socket:
 
 def track_socket(descriptor: int) -> None:
     """Register an open socket. Hold `tracking` from its creation on, or compare `fork_count`."""
-    _sockets[descriptor] = _inode(descriptor)
+    if hasattr(os, "fork"):  # On Windows, a socket is not a file either.
+        _sockets[descriptor] = _inode(descriptor)
 
 
 def track_files(matches: Callable[[Path], bool]) -> Callable[[], object]:
@@ -150,4 +152,4 @@ def _in_child() -> None:
         _unshare(loop)
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=tracking.release, after_in_child=_in_child)
+register_at_fork(before=_before_fork, after_in_parent=tracking.release, after_in_child=_in_child)

@@ -8,16 +8,21 @@ The file of a `FileLock` holds the owner's process id, for error messages only. 
 because two processes could then lock different files with the same name.
 """
 
-import fcntl
 import os
 import struct
+import sys
 import weakref
 from contextlib import suppress
 from pathlib import Path
 from threading import RLock
 from typing import Final
 
-from mosaik._util.fs import is_open_at
+from mosaik._system.files import open_file, read_at, write_at
+from mosaik._system.forks import register_at_fork
+from mosaik._system.fs import is_open_at
+
+#: The byte that is locked on Windows. It lies beyond the process id, because a locked byte cannot be read.
+_LOCKED_BYTE: Final = 1 << 30
 
 
 class LockHeld(Exception):
@@ -67,14 +72,14 @@ class FileLock(_Lock):
             self._acquire()
         with suppress(OSError):  # a node must be able to start on a full disk
             os.ftruncate(self._descriptor, 0)
-            os.pwrite(self._descriptor, str(os.getpid()).encode(), 0)
+            write_at(self._descriptor, str(os.getpid()).encode(), 0)
 
     def _acquire(self) -> None:
-        descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = open_file(self.path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _lock_exclusively(descriptor)
         except BlockingIOError as error:
-            holder = os.pread(descriptor, 20, 0).decode("ascii", "replace").strip()
+            holder = read_at(descriptor, 20, 0).decode("ascii", "replace").strip()
             os.close(descriptor)
             raise LockHeld(holder) from error
         except OSError:
@@ -85,12 +90,29 @@ class FileLock(_Lock):
         _held.add(self)
 
 
+def _lock_exclusively(descriptor: int) -> None:
+    """Lock a file until the descriptor is closed, or raise `BlockingIOError`."""
+    if sys.platform == "win32":
+        import msvcrt
+
+        os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
+        try:
+            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+        except PermissionError as error:
+            raise BlockingIOError from error
+    else:
+        import fcntl
+
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
 class EngineLock(_Lock):
     """Takes over the POSIX record lock of a database library. Release it after closing the database.
 
     A process loses its POSIX locks on a file when it closes *any* descriptor of that file, as a backup
     job in the application does. Other programs then take the database for unused. A lock on the open
     file description excludes the same programs, and lasts. Without those, as on macOS, this does nothing.
+    Windows needs none, because its locks belong to a handle.
     """
 
     def take_over(self, path: Path, start: int, length: int, *, exclusive: bool = False) -> None:
@@ -99,16 +121,19 @@ class EngineLock(_Lock):
         The two kinds of lock conflict even within a process, so the library's gives way first. A shared
         lock leaves no gap. For an ``exclusive`` one, the library must hold another range meanwhile.
         """
-        if not hasattr(fcntl, "F_OFD_SETLK"):
-            return
-        with _registry_lock:
-            self._descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
-            _held.add(self)
-        weaker = fcntl.LOCK_UN if exclusive else fcntl.LOCK_SH | fcntl.LOCK_NB
-        fcntl.lockf(self._descriptor, weaker, length, start)
-        kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
-        request = struct.pack("hhqqi4x", kind, os.SEEK_SET, start, length, 0)  # struct flock
-        fcntl.fcntl(self._descriptor, fcntl.F_OFD_SETLK, request)
+        if sys.platform == "linux":
+            import fcntl
+
+            if not hasattr(fcntl, "F_OFD_SETLK"):
+                return
+            with _registry_lock:
+                self._descriptor = open_file(path, os.O_RDWR)
+                _held.add(self)
+            weaker = fcntl.LOCK_UN if exclusive else fcntl.LOCK_SH | fcntl.LOCK_NB
+            fcntl.lockf(self._descriptor, weaker, length, start)
+            kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
+            request = struct.pack("hhqqi4x", kind, os.SEEK_SET, start, length, 0)  # struct flock
+            fcntl.fcntl(self._descriptor, fcntl.F_OFD_SETLK, request)
 
 
 _held: Final[weakref.WeakSet[_Lock]] = weakref.WeakSet()
@@ -123,7 +148,7 @@ def _release_in_child() -> None:
         lock.release()
 
 
-os.register_at_fork(
+register_at_fork(
     before=_registry_lock.acquire,
     after_in_parent=_registry_lock.release,
     after_in_child=_release_in_child,

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from mosaik._util import file_lock
-from mosaik._util.file_lock import FileLock, LockHeld
+from mosaik._system import file_lock
+from mosaik._system.file_lock import FileLock, LockHeld
 
 
 def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
     code = (
-        "import sys; from pathlib import Path; from mosaik._util.file_lock import FileLock\n"
+        "import sys; from pathlib import Path; from mosaik._system.file_lock import FileLock\n"
         "lock = FileLock(Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"
     )
     holder = subprocess.Popen(

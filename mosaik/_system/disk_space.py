@@ -1,0 +1,21 @@
+"""The space that files take, and the errors of a full disk. `shutil.disk_usage` gives the free space."""
+
+import errno
+import sys
+from pathlib import Path
+
+#: ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL and ERROR_DISK_QUOTA_EXCEEDED.
+_WINDOWS_FULL = (39, 112, 1295)
+
+
+def allocated_size(path: Path) -> int:
+    """Return the bytes of a file that take space on the disk."""
+    if sys.platform == "win32":
+        return path.stat().st_size  # A file has no holes unless its writer asks for them.
+    else:
+        return path.stat().st_blocks * 512
+
+
+def means_disk_full(code: int) -> bool:
+    """Return True if the system's error code, as a C library passes it on, reports a full disk."""
+    return code in (_WINDOWS_FULL if sys.platform == "win32" else (errno.ENOSPC, errno.EDQUOT))

@@ -1,0 +1,31 @@
+"""The limit on a process's open files."""
+
+import sys
+from contextlib import suppress
+from typing import Final
+
+#: macOS reports no hard limit, but may refuse a soft limit above this one (OPEN_MAX).
+_MACOS_MAX: Final = 10240
+
+
+def open_files_limit() -> int:
+    """Return how many files and sockets this process may have open, or `sys.maxsize` for no limit."""
+    if sys.platform != "win32":
+        import resource
+
+        limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        if limit != resource.RLIM_INFINITY:
+            return limit
+    return sys.maxsize
+
+
+def raise_open_files_limit() -> None:
+    """Raise the limit as far as the system allows."""
+    if sys.platform != "win32":
+        import resource
+
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        for wanted in (hard, max(soft, _MACOS_MAX)):
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                return

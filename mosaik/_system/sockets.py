@@ -1,0 +1,67 @@
+"""Socket options, and waiting for a socket on any event loop."""
+
+import asyncio
+import select
+import socket
+import sys
+from collections.abc import Callable
+from typing import Final
+
+#: Seconds between two looks at a socket. Windows' timers are no finer.
+_POLL_INTERVAL: Final = 0.016
+
+
+def allow_rebinding(listener: socket.socket) -> None:
+    """Let a socket bind to a port that only closed connections still occupy.
+
+    Windows allows that anyway. There the option would let two nodes listen on one port.
+    """
+    if sys.platform != "win32":
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def has_hung_up(sock: socket.socket) -> bool:
+    """Return True if the peer has closed its end. Only Linux shows that while data is unread."""
+    if sys.platform == "linux" and hasattr(select, "POLLRDHUP"):
+        poll = select.poll()
+        poll.register(sock, select.POLLRDHUP)
+        return bool(poll.poll(0))
+    return False
+
+
+def watch_readable(
+    loop: asyncio.AbstractEventLoop, sock: socket.socket, callback: Callable[[], object]
+) -> Callable[[], object]:
+    """Like `loop.add_reader`. Return the undo function, which must be called before the socket is closed.
+
+    Windows' default loop cannot report readiness, so there the socket is polled. That suits the start of a
+    connection, but not its traffic.
+    """
+    descriptor = sock.fileno()
+    try:
+        loop.add_reader(descriptor, callback)
+    except NotImplementedError:
+        return _Poller(loop, sock, callback).stop
+    return lambda: loop.remove_reader(descriptor)
+
+
+class _Poller:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, sock: socket.socket, callback: Callable[[], object]
+    ) -> None:
+        self._loop = loop
+        self._socket = sock
+        self._callback = callback
+        self._next = loop.call_soon(self._poll)
+
+    def _poll(self) -> None:
+        if select.select([self._socket], [], [], 0)[0]:
+            self._next = self._loop.call_soon(
+                self._poll
+            )  # First, so that the callback can stop it.
+            self._callback()
+        else:
+            self._next = self._loop.call_later(_POLL_INTERVAL, self._poll)
+
+    def stop(self) -> None:
+        self._next.cancel()

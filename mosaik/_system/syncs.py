@@ -1,0 +1,91 @@
+"""Syncs that reach the medium.
+
+Syncing a file makes its contents durable, but not its name. A new or renamed file survives a power
+loss only after its directory has been synced too.
+
+On macOS, `fsync` leaves the data in the drive's cache. Only ``F_FULLFSYNC`` flushes that. On Windows, a file
+must be open for writing to be synced.
+"""
+
+import errno
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+from mosaik._system.files import open_file, read_at, write_at
+
+if sys.platform == "win32":
+    from mosaik._system import windows
+
+#: How a file system, such as a network share, says that it lacks a kind of sync.
+_UNSUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+
+
+def _find_full_sync() -> int | None:
+    try:
+        import fcntl
+    except ImportError:
+        return None
+    return getattr(fcntl, "F_FULLFSYNC", None)
+
+
+_FULL_SYNC: Final = _find_full_sync()
+
+
+def sync_file(descriptor: int) -> None:
+    """Make a file's contents and metadata durable."""
+    if not _try_full_sync(descriptor):
+        os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Make a file's contents and size durable, which can be cheaper than `sync_file`."""
+    if not _try_full_sync(descriptor):
+        getattr(os, "fdatasync", os.fsync)(descriptor)
+
+
+def _try_full_sync(descriptor: int) -> bool:
+    """Return False if there is no ``F_FULLFSYNC``. A failure is raised: a second sync could hide it."""
+    if sys.platform != "win32" and _FULL_SYNC is not None:
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, _FULL_SYNC)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+        else:
+            return True
+    return False
+
+
+def sync_directory(path: Path) -> None:
+    """Make the creation, renaming and deletion of a directory's entries durable."""
+    if sys.platform == "win32":
+        windows.sync_directory(str(path))
+    else:
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            sync_file(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def rewrite_and_sync(path: Path, end: int = sys.maxsize) -> None:
+    """Overwrite a file up to the offset ``end`` with its own contents and sync it, if it exists.
+
+    After a failed sync, the kernel may mark pages as clean that never reached the disk. A later
+    sync skips them unless they are written again.
+    """
+    try:
+        descriptor = open_file(path, os.O_RDWR)
+    except FileNotFoundError:
+        return
+    try:
+        at = 0
+        while block := read_at(descriptor, min(1 << 20, end - at), at):
+            at += write_at(descriptor, block, at)
+        sync_data(descriptor)
+    finally:
+        os.close(descriptor)
