@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import signal
+import sys
 from collections.abc import Generator
 from contextlib import nullcontext
 from typing import Final, Protocol, cast
@@ -12,9 +14,12 @@ from typing import Final, Protocol, cast
 import pytest
 from pytest_asyncio import is_async_test
 
+from mosaik._system.prctl import IS_LINUX
+from mosaik.errors import ConfigError
+from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.registry import Rule
 from tests.run import ROOT, SIMULATIONS
-from tests.virtual_time import virtual_time
+from tests.virtual_time import CAN_SEE_THREADS, virtual_time
 
 #: Conformance rules that enumerate crash states, failing calls or corrupt bytes. Each takes seconds per
 #: backend. The other rules of each family stay in ``make test``.
@@ -82,6 +87,7 @@ def choose_clock(request: pytest.FixtureRequest) -> Generator[None]:
     test = cast("pytest.Function", request.node)  # pyright: ignore[reportUnknownMemberType]
     is_virtual = (
         is_async_test(test)
+        and CAN_SEE_THREADS
         and not test.nodeid.startswith(REAL_TIME)
         and not any(marker.name in {"real_time", "alone"} for marker in test.iter_markers())
     )
@@ -98,7 +104,7 @@ class TimeoutSettings(Protocol):
 @pytest.hookimpl(tryfirst=True)
 def pytest_timeout_set_timer(item: pytest.Item, settings: TimeoutSettings) -> bool | None:
     """Limit the CPU time of a simulation, because it may wait long for a CPU."""
-    if not any(item.path == ROOT / path for path in SIMULATIONS):
+    if sys.platform == "win32" or not any(item.path == ROOT / path for path in SIMULATIONS):
         return None
 
     def fail(*_: object) -> None:
@@ -112,7 +118,20 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: TimeoutSettings) -> bo
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_timeout_cancel_timer() -> None:
-    signal.setitimer(signal.ITIMER_PROF, 0)
+    if sys.platform != "win32":
+        signal.setitimer(signal.ITIMER_PROF, 0)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Generator[None]:
+    """On another system, skip a test that ends with the library's word that it needs Linux."""
+    try:
+        return (yield)
+    except (ConfigError, NotVerifiable, AssertionError) as error:
+        reason = re.search(r"(the kit|a [\w ]+) needs Linux[^\n;\"]*", str(error))
+        if reason is None or IS_LINUX:
+            raise
+        pytest.skip(reason[0])
 
 
 #: Skip reasons that the conformance kit gives when it cannot trace system calls.

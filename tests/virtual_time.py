@@ -21,6 +21,7 @@ from __future__ import annotations
 import os
 import selectors
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Generator
@@ -37,6 +38,8 @@ from mosaik.streams import handles
 SPEED: Final = 20
 #: The longest single advance in seconds. An import or a garbage collection thus causes no timeout.
 MAX_STEP: Final = 0.01
+#: Without Linux's /proc, tests use the real clock.
+CAN_SEE_THREADS: Final = sys.platform == "linux"
 
 Events = list[tuple[selectors.SelectorKey, int]]
 

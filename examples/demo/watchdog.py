@@ -1,13 +1,13 @@
 """Tells a cluster that is slow from one that is stuck.
 
 On a busy machine, any step of the demo can take minutes, so no step has a deadline. The demo fails only
-when no command is acknowledged and no node has work to do.
+when no command is acknowledged and no node has work to do. Only Linux shows the latter, so elsewhere
+a step has `MAX_IDLE` seconds.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
@@ -23,6 +23,8 @@ T = TypeVar("T")
 MAX_IDLE: Final = 20
 #: CPU seconds per second. A node that only sends heartbeats uses less.
 _IDLE_CPU: Final = 0.025
+#: The unit of the times in /proc, which is part of Linux's ABI.
+_TICKS_PER_SECOND: Final = 100
 
 
 class DemoStalled(MosaikError):
@@ -46,9 +48,9 @@ def activity_of(pid: int) -> Activity:
     try:
         user, system = fields(process / "stat")[11:13]
         states = {fields(thread)[0] for thread in process.glob("task/*/stat")}
-    except OSError:  # The process, or one of its threads, has just ended.
+    except OSError:  # The process, or one of its threads, has just ended. Or there is no /proc.
         return Activity()
-    return Activity((int(user) + int(system)) / os.sysconf("SC_CLK_TCK"), bool(states & {"R", "D"}))
+    return Activity((int(user) + int(system)) / _TICKS_PER_SECOND, bool(states & {"R", "D"}))
 
 
 class Watchdog:

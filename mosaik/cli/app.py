@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import errno
 import os
-import signal
 import sys
-import threading
-from collections.abc import Generator, Sequence
-from contextlib import contextmanager
-from types import FrameType
+from collections.abc import Sequence
 from typing import Final
 
 import click
 
 import mosaik
+from mosaik._system.console import is_broken_pipe, use_utf8_output
+from mosaik._system.signals import interrupted_by_sigterm
 from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.local_classes import allow_local_stores
 from mosaik.errors import MosaikError
@@ -74,10 +72,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     The commands for a running cluster have more statuses; see `mosaik.cli.cluster.connection.Exit`.
     """
+    use_utf8_output()
     try:
         allow_local_stores(sys.argv[1:] if arguments is None else arguments)
-        with _interrupted_by_sigterm():
-            status = cli.main(arguments, prog_name="mosaik", standalone_mode=False)
+        with interrupted_by_sigterm():
+            # On Windows, Click would expand a key or a value such as "*" to file names.
+            status = cli.main(
+                arguments, prog_name="mosaik", standalone_mode=False, windows_expand_args=False
+            )
     except click.ClickException as error:
         error.show()
         return error.exit_code
@@ -85,16 +87,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return error.exit_code
     except (click.Abort, KeyboardInterrupt):
         return INTERRUPTED
-    except BrokenPipeError:
-        # The reader closed the pipe, as `head` does.
-        _discard_output()
-        return FAILED
     except MosaikError as error:
         from mosaik.cli.output import format_error  # Not needed for --help.
 
         click.echo(f"mosaik: {format_error(error)}", err=True)
         return FAILED
     except OSError as error:
+        if is_broken_pipe(error):  # The reader closed the pipe, as `head` does.
+            _discard_output()
+            return FAILED
         remedy = (
             "; run this command as the file's owner" if isinstance(error, PermissionError) else ""
         )
@@ -105,30 +106,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
             _discard_output()
         return FAILED
     return status if isinstance(status, int) else 0
-
-
-@contextmanager
-def _interrupted_by_sigterm() -> Generator[None]:
-    """Treat SIGTERM like Ctrl-C, so that commands clean up or report unfinished work."""
-    if threading.current_thread() is not threading.main_thread():
-        yield  # only the main thread can install signal handlers
-        return
-    process = os.getpid()
-
-    def interrupt(signum: int, frame: FrameType | None) -> None:
-        if os.getpid() != process:  # a forked worker: terminate immediately
-            signal.signal(signum, signal.SIG_DFL)
-            signal.raise_signal(signum)
-        # A script's background jobs ignore SIGINT, so call the handler instead of sending the
-        # signal.
-        handler = signal.getsignal(signal.SIGINT)
-        (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
-
-    previous = signal.signal(signal.SIGTERM, interrupt)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, previous)
 
 
 def _error_prefix(error: OSError) -> str:

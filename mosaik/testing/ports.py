@@ -10,6 +10,8 @@ from functools import cache
 from itertools import cycle, islice
 from typing import Final
 
+from mosaik._system.sockets import allow_rebinding
+
 _BLOCK_SIZE: Final = 200
 #: The first port of each block. All are below Linux's ephemeral range (32768 and up), so that an
 #: outgoing connection cannot take the port of a process that is restarting.
@@ -45,7 +47,7 @@ def _claim_block(_pid: int) -> Iterator[int]:
 
 def _is_free(port: int) -> bool:
     with socket.socket() as probe, suppress(OSError):
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        allow_rebinding(probe)
         probe.bind(("127.0.0.1", port))
         return True
     return False

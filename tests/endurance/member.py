@@ -22,12 +22,12 @@ from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
 from mosaik import Group, GroupKey, Network
+from mosaik._system.heap import map_large_blocks
+from mosaik._system.processes import exit_with_parent
 from mosaik._util.loops import run_together
 from mosaik.cli.node.run import (
     _watch,
     configure_logging,
-    exit_with_parent,
-    map_large_blocks,
     run_async,
 )
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests

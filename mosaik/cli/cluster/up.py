@@ -3,8 +3,6 @@
 import asyncio
 import json
 import os
-import shlex
-import signal
 import socket
 import sys
 import tempfile
@@ -15,6 +13,9 @@ from typing import Final
 
 import click
 
+from mosaik._system.console import export_command, printenv_command
+from mosaik._system.processes import start_process
+from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik.cli.output import format_table, print_lines
 from mosaik.client.operator import Operator
 from mosaik.client.settings import read_settings
@@ -108,13 +109,13 @@ class _Node:
         environment = {k: v for k, v in os.environ.items() if not k.startswith("MOSAIK_")}
         environment["MOSAIK_NETWORK__NODE_NAME"] = self.name
         with self.log.open("ab") as log:
-            self.process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-m", "mosaik", "node", *self._arguments),
+            self.process = await start_process(
+                [sys.executable, "-m", "mosaik", "node", *self._arguments],
+                environment,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=environment,
-                start_new_session=True,  # Ctrl-C must reach only the parent, or it would restart them.
+                detached=True,  # Ctrl-C must reach only the parent, or it would restart them.
             )
         return self.process
 
@@ -160,8 +161,7 @@ async def _run(directory: Path, count: int, *, etcd: bool) -> None:
         for n in range(count)
     ]
     serving = asyncio.create_task(_serve(config, nodes))
-    for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(signum, serving.cancel)
+    on_signals(asyncio.get_running_loop(), (*STOP_SIGNALS, *HANGUP_SIGNALS), serving.cancel)
     try:
         with suppress(asyncio.CancelledError):
             await serving
@@ -213,7 +213,7 @@ def _instructions(config: Path, nodes: list[_Node], report: GroupReport) -> list
     )
     endpoints = ",".join(node.etcd for node in nodes if node.etcd)
     etcd = [
-        f"  export ETCDCTL_ENDPOINTS={endpoints}",
+        f"  {export_command('ETCDCTL_ENDPOINTS', endpoints)}",
         "  etcdctl put greeting hi",
         "  etcdctl member list",
     ]
@@ -226,11 +226,11 @@ def _instructions(config: Path, nodes: list[_Node], report: GroupReport) -> list
         "",
         "Try this in another terminal:",
         "",
-        f"  export MOSAIK_CONFIG={shlex.quote(str(config))}",
+        f"  {export_command('MOSAIK_CONFIG', str(config))}",
         "  mosaik status",
         "  mosaik kv put greeting hello",
         "  mosaik kv get greeting",
-        "  mosaik lock backup -- printenv MOSAIK_LOCK_TOKEN",
+        f"  mosaik lock backup -- {printenv_command('MOSAIK_LOCK_TOKEN')}",
         *(["  mosaik leader transfer"] if len(nodes) > 1 else []),
         *(etcd if endpoints else []),
         "",

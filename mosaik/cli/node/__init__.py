@@ -55,8 +55,9 @@ def node(config_file: str | None, parent: int | None, **options: Any) -> None:
     # Starting leaves little garbage, and searching for it takes a tenth of the time.
     gc.disable()  # `run_node` enables it when the groups are joined.
     click.get_current_context().call_on_close(gc.enable)
+    from mosaik._system.processes import exit_with_parent
     from mosaik.cli.config import load_config
-    from mosaik.cli.node.run import exit_with_parent, run_node
+    from mosaik.cli.node.run import run_node
 
     if parent is not None:
         exit_with_parent(parent)

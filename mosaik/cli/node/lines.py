@@ -8,6 +8,8 @@ from queue import SimpleQueue
 from threading import Event, Thread
 from typing import Final
 
+from mosaik._system.console import is_broken_pipe
+
 #: Seconds that a stopping node waits for its last lines to be written.
 _FLUSH_TIMEOUT: Final = 2.0
 #: Seconds between write attempts while the disk is full.
@@ -56,12 +58,13 @@ class LineWriter:
         while line:
             try:
                 line = line[os.write(self._output, line) :]
-            except (BrokenPipeError, ConnectionResetError):
-                return  # the reader is gone
             except BlockingIOError:  # another process that shares the descriptor set O_NONBLOCK
                 select.select([], [self._output], [])
-            except OSError:  # the output is a file on a full disk
-                time.sleep(_RETRY_DELAY)  # no event signals free space
+            except OSError as error:
+                if is_broken_pipe(error) or isinstance(error, ConnectionResetError):
+                    return  # the reader is gone
+                # The output is a file on a full disk, and no event signals free space.
+                time.sleep(_RETRY_DELAY)
 
 
 class BackgroundHandler(logging.Handler):

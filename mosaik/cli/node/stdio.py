@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
+from mosaik._system.stdin import open_stdin
 from mosaik.cli.node.lines import LineWriter
 from mosaik.errors import Rejected
 from mosaik.groups import Consistency
@@ -86,22 +87,15 @@ async def serve_requests(
     group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any], report: ReportEvent
 ) -> None:
     """Serve requests until standard input ends."""
-    reader = asyncio.StreamReader(limit=_MAX_LINE)
-    transport, _ = await asyncio.get_running_loop().connect_read_pipe(
-        lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
-    )
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            while line := await reader.readline():
-                try:
-                    request = msgspec.json.decode(line, type=StdioRequest)
-                except (msgspec.MsgspecError, RecursionError) as error:
-                    reason = f"{type(error).__name__}: invalid request: {error}"
-                    report("response", id=None, error=reason)
-                    continue
-                tasks.create_task(_respond(request, group, machine, report))
-    finally:
-        transport.close()
+    async with open_stdin(_MAX_LINE) as reader, asyncio.TaskGroup() as tasks:
+        while line := await reader.readline():
+            try:
+                request = msgspec.json.decode(line, type=StdioRequest)
+            except (msgspec.MsgspecError, RecursionError) as error:
+                reason = f"{type(error).__name__}: invalid request: {error}"
+                report("response", id=None, error=reason)
+                continue
+            tasks.create_task(_respond(request, group, machine, report))
 
 
 async def _respond(

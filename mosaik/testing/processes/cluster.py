@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -19,6 +18,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from mosaik._system.processes import Signals
 from mosaik._util.loops import run_together
 from mosaik.client import Client
 from mosaik.errors import ConfigError
@@ -35,7 +35,7 @@ from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import (
     Proxy,
     ProxyThread,
-    check_source_addresses,
+    missing_source_addresses,
     source_address,
 )
 from mosaik.transport.tls import TlsTransport
@@ -69,7 +69,7 @@ class Cluster:
         instrumented: Enable `partition`, `cut` and `disk`. The nodes then connect through a proxy
             in this process, their stores accept injected faults, and each has its own hash seed. If
             the `async with` block raises and the replicas differ, a note on the exception says how.
-            Requires that all of 127.0.0.0/8 is local, as on Linux.
+            On macOS, partitions need the loopback aliases 127.0.1.1, 127.0.1.2 and so on.
         path: Extra directories from which the nodes import modules.
 
     Attributes:
@@ -104,6 +104,7 @@ class Cluster:
         }
         self.key: Final = self._load_or_create_key()
         self.instrumented: Final = instrumented
+        self._missing_sources: Final = missing_source_addresses(nodes) if instrumented else []
         free = [f"127.0.0.1:{port}" for port in free_ports(2 * nodes)]
         self.addresses: Final[Sequence[str]] = free[:nodes]
         """The addresses at which the nodes can be reached, for use as bootstrap addresses."""
@@ -153,8 +154,9 @@ class Cluster:
             network |= {
                 "listen": self._listen_addresses[number - 1],
                 "advertise": [address],
-                "source": source_address(number),
             }
+            if not self._missing_sources:
+                network["source"] = source_address(number)
         group = {"key_file": "group.key", "machine": machine or "mosaik.machines:string_map"}
         settings = {"network": network, "storage": {"url": url}, "group": group, **shared}
         python = [*wrapper, sys.executable]
@@ -201,7 +203,7 @@ class Cluster:
             options["machine"] = create_machine(self.nodes[0].settings["group"].get("machine"))
         options.setdefault("timeout", DEFAULT_TIMEOUT)  # The nodes may still be starting.
         if beside is not None:
-            self._require_proxy()
+            self._require_partitions()
             options["transport"] = partial(
                 TlsTransport, source=beside.settings["network"]["source"]
             )
@@ -215,10 +217,8 @@ class Cluster:
 
         Raises:
             ProcessEnded: A node exited during startup, or the timeout expired.
-            ConfigError: This system cannot run an instrumented cluster.
         """
         if self._proxy is not None and not self._proxy.is_running:
-            check_source_addresses(len(self.nodes))
             await self._proxy.start()
         await asyncio.gather(*(node.start(timeout=timeout) for node in self if not node.is_running))
 
@@ -272,7 +272,7 @@ class Cluster:
         for node in running:
             # The process may have exited while no event loop was watching it.
             with suppress(ProcessLookupError):
-                node.process.send_signal(signal.SIGKILL)
+                node.process.send_signal(Signals.SIGKILL)
         if self._proxy is not None:
             self._proxy.close()
         return [node.name for node in running]
@@ -290,7 +290,7 @@ class Cluster:
                 single set is separated from all other nodes.
 
         Raises:
-            ConfigError: The cluster is not instrumented.
+            ConfigError: The cluster is not instrumented, or this system lacks its loopback addresses.
         """
         if len(sides) == 1:
             sides = (*sides, [node for node in self.nodes if node not in sides[0]])
@@ -307,9 +307,9 @@ class Cluster:
         directions.
 
         Raises:
-            ConfigError: The cluster is not instrumented.
+            ConfigError: The cluster is not instrumented, or this system lacks its loopback addresses.
         """
-        self._require_proxy().cut([(source.name, target.name)])
+        self._require_partitions().cut([(source.name, target.name)])
 
     def heal(self) -> None:
         """Remove all partitions and cuts. Traffic that was held back is delivered.
@@ -331,6 +331,14 @@ class Cluster:
                 f"{node.name} keeps its store in memory, so it has no disk to inject faults into"
             )
         return NodeDisk(node.data_dir)
+
+    def _require_partitions(self) -> ProxyThread:
+        if self._missing_sources:
+            raise ConfigError(
+                f"a partition needs Linux, or the loopback addresses {', '.join(self._missing_sources)}; "
+                "on macOS, add each with `sudo ifconfig lo0 alias ADDRESS`"
+            )
+        return self._require_proxy()
 
     def _require_proxy(self) -> ProxyThread:
         if self._proxy is None:

@@ -3,7 +3,6 @@
 import json
 import os
 import pickle
-import signal
 import sys
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
@@ -12,6 +11,7 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from mosaik._system.processes import Signals
 from mosaik.errors import ConfigError, Rejected
 from mosaik.primitives.encoding.codec import to_json
 from mosaik.primitives.ids import PeerId
@@ -137,11 +137,11 @@ class ClusterNode:
 
     def pause(self) -> None:
         """Pause the node with SIGSTOP. Its connections stay open, but it does not respond."""
-        self.process.send_signal(signal.SIGSTOP)
+        self.process.send_signal(Signals.SIGSTOP)
 
     def resume(self) -> None:
         """Resume a paused node with SIGCONT."""
-        self.process.send_signal(signal.SIGCONT)
+        self.process.send_signal(Signals.SIGCONT)
 
     async def wait_for_event(
         self,

@@ -4,12 +4,12 @@ import asyncio
 import itertools
 import json
 import os
-import signal
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeGuard
 
+from mosaik._system.processes import HAS_SIGTERM, Signals, send_signal, start_process
 from mosaik.errors import MosaikError
 
 #: An event reported by a process: its name under the key `event`, plus its own fields.
@@ -79,7 +79,10 @@ class Process:
 
     @property
     def exit_status(self) -> int | None:
-        """The exit status of the last run, negative for a signal. None until the process has exited."""
+        """The exit status of the last run, or None until the process has exited.
+
+        After a signal it is the signal's number, which is negated except on Windows.
+        """
         return None if self._child is None else self._child.returncode
 
     @property
@@ -100,12 +103,12 @@ class Process:
         # The previous run may have used a different event loop.
         self._event_arrived = asyncio.Condition()
         with self._log.open("ab") as log:
-            self._child = await asyncio.create_subprocess_exec(
-                *self._command,
+            self._child = await start_process(
+                self._command,
+                {**os.environ, **self._environ},
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
-                env={**os.environ, **self._environ},
                 limit=_MAX_LINE,
             )
         self._reader = asyncio.create_task(
@@ -208,21 +211,23 @@ class Process:
         except TimeoutError as error:
             raise self._make_error(f"did not report {description} within {timeout} s") from error
 
-    def send_signal(self, signum: signal.Signals) -> None:
-        """Send a signal to the process.
+    def send_signal(self, signum: int) -> None:
+        """Send a signal to the process. On Windows, SIGINT and SIGTERM kill it.
 
         Raises:
             ProcessEnded: The process is not running.
             ProcessLookupError: The process has just exited.
         """
-        os.kill(self.pid, signum)
+        send_signal(self.pid, signum)
 
     async def kill(self) -> None:
         """Kill the process with SIGKILL and wait for it to exit. Do nothing if it is not running."""
-        await self._end(signal.SIGKILL)
+        await self._end(Signals.SIGKILL)
 
     async def stop(self, timeout: float = 30.0) -> int:
         """Stop the process with SIGTERM and return its exit status.
+
+        On Windows, its standard input is closed instead, at which a node stops.
 
         Args:
             timeout: Seconds to wait before killing it.
@@ -232,7 +237,7 @@ class Process:
         """
         try:
             async with asyncio.timeout(timeout):
-                return await self._end(signal.SIGTERM)
+                return await self._end(Signals.SIGTERM)
         except TimeoutError as error:
             await self.kill()
             raise self._make_error(f"did not stop within {timeout} s") from error
@@ -244,16 +249,20 @@ class Process:
         await asyncio.shield(self._reader)
         return await self._child.wait()
 
-    async def _end(self, signum: signal.Signals) -> int:
+    async def _end(self, signum: int) -> int:
         if self._child is None:
             return 0
-        await self._deliver(signum)
+        if signum == Signals.SIGTERM and not HAS_SIGTERM:
+            assert self._child.stdin is not None
+            self._child.stdin.close()
+        else:
+            await self._deliver(signum)
         # A stopped process handles no signal except SIGKILL until it is continued.
-        if signum is not signal.SIGKILL:
-            await self._deliver(signal.SIGCONT)
+        if signum != Signals.SIGKILL:
+            await self._deliver(Signals.SIGCONT)
         return await self.wait()
 
-    async def _deliver(self, signum: signal.Signals) -> None:
+    async def _deliver(self, signum: int) -> None:
         with suppress(ProcessEnded, ProcessLookupError):  # It has exited already.
             self.send_signal(signum)
 

@@ -23,8 +23,6 @@ from functools import partial
 from threading import Thread
 from typing import Any, Final
 
-from mosaik.errors import ConfigError
-
 _CHUNK: Final = 64 * 1024
 
 
@@ -221,15 +219,13 @@ def source_address(number: int) -> str:
     return f"127.0.1.{number}"
 
 
-def check_source_addresses(count: int) -> None:
-    """Check that the source addresses of `count` nodes can be bound."""
-    for number in range(1, count + 1):
+def missing_source_addresses(count: int) -> list[str]:
+    """Return the source addresses of `count` nodes that cannot be bound. macOS has only 127.0.0.1."""
+    missing: list[str] = []
+    for address in map(source_address, range(1, count + 1)):
         with socket.socket() as probe:
             try:
-                probe.bind((source_address(number), 0))
-            except OSError as error:
-                raise ConfigError(
-                    f"an instrumented cluster needs the address {source_address(number)}, "
-                    f"which cannot be bound ({error}). Add it to the loopback interface, "
-                    "or run on Linux, where all of 127.0.0.0/8 is local."
-                ) from error
+                probe.bind((address, 0))
+            except OSError:
+                missing.append(address)
+    return missing

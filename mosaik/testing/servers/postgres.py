@@ -17,7 +17,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from mosaik._util.prctl import PARENT_DEATH_SIGNAL, prctl
+from mosaik._system.prctl import IS_LINUX, PARENT_DEATH_SIGNAL, prctl
+from mosaik._system.users import is_root
 from mosaik.errors import ConfigError
 from mosaik.testing.ports import free_ports
 from mosaik.testing.servers.container import ContainerServer
@@ -34,8 +35,8 @@ def postgres_server(
     """Return a new PostgreSQL server, not yet started. Its user and its database are `postgres`.
 
     It is a container if the extra `containers` is installed and `docker version` succeeds. Otherwise it
-    is a process of this machine's PostgreSQL, with a data directory of its own. To insist on one, set
-    the environment variable `MOSAIK_TEST_SERVERS` to `container` or `process`.
+    is a process of this machine's PostgreSQL, with a data directory of its own, which needs Linux.
+    To insist on one, set the environment variable `MOSAIK_TEST_SERVERS` to `container` or `process`.
 
     Args:
         settings: Server settings, as in `postgresql.conf`.
@@ -88,6 +89,10 @@ def _is_ready(host: str, port: int) -> bool:
 
 
 def _find_programs() -> Path:
+    if not IS_LINUX:
+        raise ConfigError(
+            "a local PostgreSQL process needs Linux; install Docker and mosaik-raft[containers]"
+        )
     packaged = [path for pattern in _INITDB for path in Path("/usr").glob(pattern)]
     initdb = shutil.which("initdb") or max(packaged, default=None)
     if initdb is None:
@@ -102,7 +107,7 @@ class _Process(DatabaseServer):
     def __init__(self, options: list[str]) -> None:
         self._programs = _find_programs()
         self._options = options
-        self._user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root.
+        self._user = "nobody" if is_root() else None  # PostgreSQL refuses to run as root.
         self._directory: Path | None = None
         self._process: subprocess.Popen[bytes] | None = None
         # The kernel ends the server with the thread that started it. The caller's may be short-lived.

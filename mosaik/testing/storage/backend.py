@@ -1,7 +1,6 @@
 """The description of the backend that the conformance kit tests."""
 
 import re
-import signal
 import tempfile
 from collections.abc import Sequence
 from contextlib import closing
@@ -9,6 +8,7 @@ from hashlib import blake2s
 from pathlib import Path
 from typing import Any, Final, Self
 
+from mosaik._system.processes import Signals
 from mosaik.errors import ConfigError
 from mosaik.storage import AsyncStorage, Description, Storage, Store
 from mosaik.storage.adapter.plugin import class_url
@@ -141,7 +141,7 @@ class BackendUnderTest:
 
     def remove(self, directory: Path) -> None:
         """Delete any data that the store for a directory keeps elsewhere. The default kills its `server`."""
-        self._launcher.stop(str(directory), signal.SIGKILL)
+        self._launcher.stop(str(directory), Signals.SIGKILL)
         self._ports.pop(directory, None)
 
     def __repr__(self) -> str:

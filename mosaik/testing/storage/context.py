@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shutil
 import tempfile
 from pathlib import Path
 from typing import Any, Final, Self
@@ -23,10 +24,10 @@ _opens_on_tmpfs: Final[WeakKeyDictionary[BackendUnderTest, bool]] = WeakKeyDicti
 def _has_free_space(path: Path) -> bool:
     """Return True if the directory is writable and has enough free space to rule out a real ENOSPC."""
     try:
-        space = os.statvfs(path)
+        space = shutil.disk_usage(path)
     except OSError:
         return False
-    return os.access(path, os.W_OK) and space.f_bavail * space.f_frsize > _MIN_FREE_BYTES
+    return os.access(path, os.W_OK) and space.free > _MIN_FREE_BYTES
 
 
 class RuleContext:
@@ -122,7 +123,11 @@ class RuleContext:
         return reply == "opened"
 
     def start_worker(self) -> WorkerProcess:
-        """Start a worker process for the backend. It is killed on exit."""
+        """Start a worker process for the backend. It is killed on exit.
+
+        Raises:
+            NotVerifiable: This system is not Linux.
+        """
         worker = start_worker(self.backend)
         self._stack.callback(worker.close)
         return worker

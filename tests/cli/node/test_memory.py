@@ -42,7 +42,8 @@ async def main():
     await until(is_returned, 10)
     print(is_returned())
 
-run._TRIM_INTERVAL = 0.01
+from mosaik._system import heap
+heap._TRIM_INTERVAL = 0.01
 run.run_async(main())
 """
 _LARGE_BLOCKS = """

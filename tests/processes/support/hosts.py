@@ -37,12 +37,13 @@ class RemoteProcess(Process):
         super().__init__(command, log=log)
         self._kill = kill
 
-    def send_signal(self, signum: signal.Signals) -> None:
-        self._kill(self.pid, signum)
+    def send_signal(self, signum: int) -> None:
+        self._kill(self.pid, signal.Signals(signum))
 
-    async def _deliver(self, signum: signal.Signals) -> None:
+    async def _deliver(self, signum: int) -> None:
         """Retry until the signal is delivered or the process has exited. It starts after its command."""
         assert self._reader is not None
+        signum = signal.Signals(signum)
         deadline = time.monotonic() + _SIGNAL_TIMEOUT
         while self.is_running:
             try:

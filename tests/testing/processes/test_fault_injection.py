@@ -361,15 +361,20 @@ def test_fault_injection_requires_instrumented_cluster(tmp_path: Path) -> None:
             call()
 
 
-async def test_missing_source_address_is_reported_with_remedy(
+async def test_cluster_without_source_addresses_runs_but_refuses_partitions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unavailable(number: int) -> str:
         return f"192.0.2.{number}"
 
     monkeypatch.setattr(proxy, "source_address", unavailable)
-    with pytest.raises(ConfigError, match=r"needs the address 192\.0\.2\.1.*on Linux"):
-        await make_cluster(tmp_path).start()
+    monkeypatch.setattr("mosaik.testing.processes.cluster.source_address", unavailable)
+    async with Cluster(tmp_path, nodes=2, instrumented=True) as cluster:
+        leader = await cluster.leader()
+        with pytest.raises(ConfigError, match=r"192\.0\.2\.1, 192\.0\.2\.2; .*lo0 alias"):
+            cluster.partition([leader])
+        with pytest.raises(ConfigError, match="lo0 alias"):
+            cluster.client(beside=leader)
 
 
 @pytest.mark.slow

@@ -14,7 +14,6 @@ call that fails.
 import errno
 import os
 import select
-import signal
 from collections import Counter, defaultdict
 from collections.abc import Collection, Generator, Iterable, Sequence
 from contextlib import contextmanager, suppress
@@ -22,6 +21,7 @@ from pathlib import Path
 from threading import Lock, Thread
 from typing import Final
 
+from mosaik._system.processes import Signals, send_signal
 from mosaik.testing.storage.harness.strace import Syscall
 from mosaik.testing.storage.worker import seccomp
 from mosaik.testing.storage.worker.client import WorkerProcess
@@ -82,7 +82,7 @@ class Fault:
             self._remaining -= 1
             return
         if self._effect == KILL:
-            os.kill(call.thread, signal.SIGKILL)
+            send_signal(call.thread, Signals.SIGKILL)
         else:
             seccomp.respond(listener, call, getattr(errno, self._effect))
         self.hit = f"{self._name}({Path(path).name})"

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mosaik.testing.storage.errors import NotVerifiable
+from mosaik.testing.storage.worker import require_linux
 from mosaik.testing.storage.worker.client import WorkerProcess
 
 WRITES: Final = ("write", "writev", "pwrite64", "pwritev", "pwritev2")
@@ -166,6 +167,7 @@ def _unavailable_reason() -> str:
 
 def require_strace() -> None:
     """Raise `NotVerifiable` if strace is not installed or is not permitted to trace."""
+    require_linux()
     if missing := _unavailable_reason():
         raise NotVerifiable(missing)
 

@@ -1,6 +1,5 @@
 """ERR rules: a store neither hides an operating system error nor loses data because of it."""
 
-import resource
 from contextlib import nullcontext
 from itertools import count
 from typing import Final
@@ -182,8 +181,7 @@ def file_too_large(context: RuleContext) -> None:
     worker.run(seed, 1, 12)
     context.require_files(directory)
     size = max(path.stat().st_size for path in context.backend.files(directory))
-    for pid in (worker.pid, *worker.server_pids()):
-        resource.prlimit(pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+    worker.limit_file_size(size)
     worker.send("run", seed, 13, steps)
     replies = worker.receive_until("ran")
     failed = replies[-2] if replies[-2].startswith("failed") else ""

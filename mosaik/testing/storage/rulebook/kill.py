@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import random
-import signal
 import time
 from collections.abc import Sequence
 from itertools import chain
@@ -13,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from mosaik._system.processes import Signals, send_signal
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, write_tree
@@ -283,7 +282,7 @@ def killed_server(context: RuleContext) -> None:
         writer.send("run", seed, step + 1, _ENDLESS)
         replies = [writer.receive() for _ in range(20)]
         for pid in writer.server_pids():
-            os.kill(pid, signal.SIGKILL)
+            send_signal(pid, Signals.SIGKILL)
         if not (context.backend.server or context.backend.kill_server()):
             raise NotVerifiable(
                 "the kit cannot kill the server; pass --server or --postgres, or use "

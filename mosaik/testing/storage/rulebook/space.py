@@ -10,6 +10,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
+from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.storage import GroupLog
@@ -114,6 +115,8 @@ def _small_disk(directory: Path) -> Generator[None]:
     def run(*command: str) -> None:
         subprocess.run([*command, str(directory)], check=True, capture_output=True)
 
+    if not IS_LINUX:
+        raise NotApplicable("the kit needs Linux to mount a small disk")
     try:
         run("mount", "-t", "tmpfs", "-o", "size=48m,mode=700", "mosaik-kit")
     except (OSError, subprocess.CalledProcessError) as error:

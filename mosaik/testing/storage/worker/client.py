@@ -25,7 +25,7 @@ import msgspec
 
 from mosaik.testing.storage.backend import BackendUnderTest
 from mosaik.testing.storage.errors import NotVerifiable, RuleViolation
-from mosaik.testing.storage.worker import MAX_PACKET_SIZE
+from mosaik.testing.storage.worker import MAX_PACKET_SIZE, require_linux
 from mosaik.testing.storage.worker.launcher import Place
 from mosaik.testing.storage.workload import Observation
 
@@ -176,6 +176,13 @@ class WorkerProcess:
                     found.append(int(name))
         return found
 
+    def limit_file_size(self, size: int) -> None:
+        """Let the worker and its server grow no file beyond `size` bytes."""
+        import resource  # Windows lacks it.
+
+        for pid in (self.pid, *self.server_pids()):
+            resource.prlimit(pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+
     def kill(self) -> None:
         """Kill the worker and its server with SIGKILL. Replies that it already sent can still be received."""
         if self.status is None:
@@ -238,6 +245,7 @@ _lock: Final = RLock()
 
 def start_worker(backend: BackendUnderTest) -> WorkerProcess:
     """Start a worker that has imported the backend but has not opened a store."""
+    require_linux()
     with _lock:
         server = _servers.get(backend)
         if server is None:

@@ -7,7 +7,6 @@ replaced by a crash state or corrupted, and the next open recovers from them.
 """
 
 import shlex
-import signal
 import socket
 import subprocess
 import tempfile
@@ -16,8 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from mosaik._system.prctl import IS_LINUX, PARENT_DEATH_SIGNAL, PTRACER, prctl
+from mosaik._system.processes import Signals
 from mosaik._system.syncs import sync_directory
-from mosaik._util.prctl import PARENT_DEATH_SIGNAL, PTRACER, prctl
 from mosaik.config import Config
 from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import read_keys, using_keys
@@ -48,7 +48,7 @@ def allow_tracing() -> None:
 
 def _prepare_server_process() -> None:
     allow_tracing()
-    prctl(PARENT_DEATH_SIGNAL, signal.SIGKILL)  # Leave no server behind if the kit is killed.
+    prctl(PARENT_DEATH_SIGNAL, Signals.SIGKILL)  # Leave no server behind if the kit is killed.
 
 
 def _is_listening(port: int) -> bool:
@@ -100,6 +100,8 @@ class Launcher:
             time.sleep(_POLL_INTERVAL)  # Only a retry shows either.
 
     def _start(self, place: Place) -> None:
+        if not IS_LINUX:
+            raise ConfigError("the kit needs Linux to run a server command; use BackendInContainer")
         # In a directory of its own, the server does not profit from the node's directory syncs.
         files = Path(place.directory, "server")
         if not files.exists():
@@ -121,7 +123,7 @@ class Launcher:
             )
             while not _is_listening(place.port):
                 if server.poll() is not None or time.monotonic() > deadline:
-                    self.stop(place.directory, signal.SIGKILL)
+                    self.stop(place.directory, Signals.SIGKILL)
                     output.seek(max(0, output.tell() - 400))
                     raise StorageUnavailable(
                         f"the server did not listen on port {place.port}; its output ends with "
@@ -129,7 +131,7 @@ class Launcher:
                     )
                 time.sleep(_POLL_INTERVAL)  # Nothing signals that a port has opened.
 
-    def stop(self, directory: str | None = None, how: int = signal.SIGTERM) -> None:
+    def stop(self, directory: str | None = None, how: int = Signals.SIGTERM) -> None:
         """Stop the server for a directory, or all servers, with the signal `how`."""
         for place in [each for each in self._servers if directory in {None, each.directory}]:
             server = self._servers.pop(place)

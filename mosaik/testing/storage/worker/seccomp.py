@@ -5,13 +5,12 @@ See seccomp_unotify(2). The structures are those of `linux/seccomp.h` and `linux
 
 import ctypes
 import errno
-import fcntl
 import os
 import re
 import struct
 from typing import Final, NamedTuple
 
-from mosaik._util.prctl import NO_NEW_PRIVS, prctl
+from mosaik._system.prctl import NO_NEW_PRIVS, prctl
 
 _MACHINES: Final = ("x86_64", "aarch64")
 #: The number of each system call on these machines.
@@ -81,11 +80,17 @@ def intercept(name: str) -> int:
 
 def receive(listener: int) -> HeldCall:
     """Return the next call. Raise `FileNotFoundError` if a signal has interrupted it."""
-    notification = fcntl.ioctl(listener, _IOCTL_RECEIVE, bytes(_NOTIFICATION.size))
+    notification = _ioctl(listener, _IOCTL_RECEIVE, bytes(_NOTIFICATION.size))
     return HeldCall(*_NOTIFICATION.unpack(notification))
 
 
 def respond(listener: int, call: HeldCall, error: int = 0) -> None:
     """Let a call run, or fail it with an errno. Raise `FileNotFoundError` if a signal has interrupted it."""
     flags = 0 if error else _FLAG_CONTINUE
-    fcntl.ioctl(listener, _IOCTL_SEND, _RESPONSE.pack(call.id, 0, -error, flags))
+    _ioctl(listener, _IOCTL_SEND, _RESPONSE.pack(call.id, 0, -error, flags))
+
+
+def _ioctl(listener: int, request: int, argument: bytes) -> bytes:
+    import fcntl  # Windows lacks it, and imports this module with the rules.
+
+    return fcntl.ioctl(listener, request, argument)

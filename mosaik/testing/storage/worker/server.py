@@ -23,7 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik._util.prctl import CHILD_SUBREAPER, prctl
+from mosaik._system.prctl import CHILD_SUBREAPER, prctl
 from mosaik.errors import StorageError
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, Store, examine_storage

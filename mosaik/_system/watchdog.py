@@ -1,4 +1,4 @@
-"""The process that kills the command of ``mosaik lock`` when that process ends or is killed.
+"""The process that kills a `ProcessTree` on POSIX when its owner ends or is killed.
 
 It reads the id of the command's session from standard input, and kills the session when the input ends.
 It runs as a script, and imports only the standard library so that it starts quickly.
@@ -9,18 +9,30 @@ import signal
 import sys
 from contextlib import suppress
 
+assert sys.platform != "win32"
+
 
 def signal_session(session: int, signum: int) -> None:
-    """Send a signal to every process group of a session. Without ``/proc``, only the first is found."""
+    """Send a signal to every process group of a session."""
     _signal_group(session, signum)
     groups: set[int] = set()
     with suppress(OSError):
-        for name in filter(str.isdecimal, os.listdir("/proc")):
+        for name in filter(str.isdecimal, _list_processes()):
             with suppress(OSError):
                 if os.getsid(int(name)) == session:
                     groups.add(os.getpgid(int(name)))
     for group in groups - {session}:
         _signal_group(group, signum)
+
+
+def _list_processes() -> list[str]:
+    try:
+        return os.listdir("/proc")
+    except FileNotFoundError:
+        import subprocess
+
+        command = ["/bin/ps", "-A", "-o", "pid="]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()
 
 
 def _signal_group(group: int, signum: int) -> None:

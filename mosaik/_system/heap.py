@@ -1,0 +1,42 @@
+"""Keeping glibc's heap small. With another C library, these functions do nothing."""
+
+import asyncio
+import ctypes
+import os
+from collections.abc import Callable
+from typing import Final
+
+from mosaik._system.prctl import IS_LINUX
+
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+#: Bytes from which a block gets its own mapping, whose pages must all be faulted in. Messages, writes
+#: and the blocks of a snapshot stay below this, and so reuse their pages.
+_LARGE_BLOCK: Final = 4 * 1024 * 1024
+#: The free bytes that the end of a heap may keep for the next such buffers.
+_SPARE_BYTES: Final = 2 * _LARGE_BLOCK
+#: Seconds between calls of `malloc_trim`.
+_TRIM_INTERVAL: Final = 30.0
+
+
+def _find(name: str) -> Callable[..., int] | None:
+    return getattr(ctypes.CDLL(None), name, None) if IS_LINUX else None
+
+
+def map_large_blocks() -> None:
+    """Keep large blocks out of glibc's heaps, unless `MALLOC_MMAP_THRESHOLD_` is set.
+
+    By default, glibc raises the threshold to the largest block that was freed, up to 32 MiB. Such
+    blocks then fragment the heap, and each thread keeps twice that size, which `malloc_trim` leaves.
+    """
+    mallopt = _find("mallopt")
+    if mallopt is not None and "MALLOC_MMAP_THRESHOLD_" not in os.environ:
+        mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK)
+        mallopt(_M_TRIM_THRESHOLD, _SPARE_BYTES)  # Imports may have raised both already.
+
+
+async def trim_heap() -> None:
+    """Return the heap's free pages to the system. glibc keeps those that lie below a used one."""
+    while trim := _find("malloc_trim"):
+        await asyncio.sleep(_TRIM_INTERVAL)
+        await asyncio.to_thread(trim, 0)

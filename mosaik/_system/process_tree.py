@@ -1,0 +1,112 @@
+"""A command whose processes all end with this one, even if this one is killed.
+
+On POSIX, the command gets a session of its own, and a `watchdog` process kills that session when it sees
+a pipe close. On Windows, the command is put into a job object, which the kernel ends with its last handle.
+"""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from mosaik._system.signals import STOP_SIGNALS, on_signals
+
+if sys.platform == "win32":
+    from mosaik._system.windows_processes import CREATE_SUSPENDED, Job, set_suspended
+
+    class ProcessTree:
+        """One command and its descendants. `close` kills those that remain."""
+
+        def __init__(self) -> None:
+            self._job: Final = Job()
+
+        def start(
+            self, command: Sequence[str], environ: Mapping[str, str]
+        ) -> subprocess.Popen[bytes]:
+            """Start the command. It shares the console, so it gets Ctrl-C itself and decides."""
+            on_signals(asyncio.get_running_loop(), STOP_SIGNALS, lambda: None)
+            # It must start no child before it is in the job.
+            process = subprocess.Popen(command, env=environ, creationflags=CREATE_SUSPENDED)
+            try:
+                self._job.add(process.pid)
+                set_suspended(process.pid, suspended=False)
+            except OSError:
+                process.kill()
+                process.wait()
+                raise
+            return process
+
+        def terminate(self) -> None:
+            """Kill the processes, because Windows cannot ask them to exit."""
+            self.kill()
+
+        def kill(self) -> None:
+            self._job.kill()
+
+        def close(self) -> None:
+            self._job.close()
+
+else:
+    from mosaik._system import watchdog
+
+    _FORWARDED: Final = (
+        *STOP_SIGNALS,
+        signal.SIGHUP,
+        signal.SIGQUIT,
+        signal.SIGUSR1,
+        signal.SIGUSR2,
+        signal.SIGWINCH,
+    )
+
+    class ProcessTree:
+        """One command and its descendants. `close` kills those that remain."""
+
+        def __init__(self) -> None:
+            script = [sys.executable, "-I", "-S", watchdog.__file__]
+            self._watchdog: Final = subprocess.Popen(
+                script, stdin=subprocess.PIPE, start_new_session=True
+            )
+            self._session: int | None = None
+
+        def start(
+            self, command: Sequence[str], environ: Mapping[str, str]
+        ) -> subprocess.Popen[bytes]:
+            """Start the command, and forward this process's signals to it."""
+            loop = asyncio.get_running_loop()
+            for signum in _FORWARDED:
+                # An ignored signal stays ignored, as under nohup. The command inherits that.
+                if signal.getsignal(signum) is not signal.SIG_IGN:
+                    loop.add_signal_handler(signum, self._forward, signum)
+            # Ctrl-Z would suspend this process, but not the command.
+            loop.add_signal_handler(signal.SIGTSTP, lambda: None)
+            assert self._watchdog.stdin is not None
+            pipe = self._watchdog.stdin.fileno()
+            # The command registers itself, because this process may be killed right after the fork.
+            process = subprocess.Popen(
+                command,
+                env=environ,
+                start_new_session=True,
+                preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid()),  # noqa: PLW1509 - takes no lock
+            )
+            self._session = process.pid
+            return process
+
+        def _forward(self, signum: int) -> None:
+            if self._session is not None:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.killpg(self._session, signum)
+
+        def terminate(self) -> None:
+            assert self._session is not None
+            watchdog.signal_session(self._session, signal.SIGTERM)
+
+        def kill(self) -> None:
+            assert self._session is not None
+            watchdog.signal_session(self._session, signal.SIGKILL)
+
+        def close(self) -> None:
+            self._watchdog.communicate()

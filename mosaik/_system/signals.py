@@ -1,0 +1,87 @@
+"""The signals that this process handles.
+
+Windows has only two that come from outside: SIGINT for Ctrl-C, and SIGBREAK for Ctrl-Break, which takes
+the place of SIGTERM here. Its event loops have no `add_signal_handler`.
+
+Every command imports this module, so it does not import asyncio.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Generator, Iterable
+from contextlib import contextmanager, suppress
+from types import FrameType
+from typing import TYPE_CHECKING, Final
+
+from mosaik._system.forks import register_at_fork
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+if sys.platform == "win32":
+    _TERMINATE: Final = signal.SIGBREAK
+    HANGUP_SIGNALS: Final[tuple[int, ...]] = ()
+else:
+    _TERMINATE: Final = signal.SIGTERM
+    HANGUP_SIGNALS: Final[tuple[int, ...]] = (signal.SIGHUP,)
+STOP_SIGNALS: Final = (signal.SIGINT, _TERMINATE)
+
+
+def on_signals(
+    loop: AbstractEventLoop, signums: Iterable[int], callback: Callable[[], object]
+) -> None:
+    """Run a callback on the main thread's loop whenever one of the signals arrives."""
+
+    def schedule(*_: object) -> None:
+        with suppress(RuntimeError):  # The loop is closed, and the process is about to exit.
+            loop.call_soon_threadsafe(callback)
+
+    for signum in signums:
+        try:
+            loop.add_signal_handler(signum, callback)
+        except NotImplementedError:
+            signal.signal(signum, schedule)
+
+
+def ignore_signals(signums: Iterable[int]) -> None:
+    for signum in signums:
+        signal.signal(signum, signal.SIG_IGN)
+
+
+def reset_signals_after_fork() -> None:
+    """Reset signal handling in each forked child, so that its signals do not wake the parent's loop."""
+
+    def reset() -> None:
+        signal.set_wakeup_fd(-1)
+        for signum in (*STOP_SIGNALS, *HANGUP_SIGNALS):
+            signal.signal(signum, signal.SIG_DFL)
+
+    register_at_fork(after_in_child=reset)
+
+
+@contextmanager
+def interrupted_by_sigterm() -> Generator[None]:
+    """Treat SIGTERM like Ctrl-C, so that commands clean up or report unfinished work."""
+    if threading.current_thread() is not threading.main_thread():
+        yield  # only the main thread can install signal handlers
+        return
+    process = os.getpid()
+
+    def interrupt(signum: int, frame: FrameType | None) -> None:
+        if os.getpid() != process:  # a forked worker: terminate immediately
+            signal.signal(signum, signal.SIG_DFL)
+            signal.raise_signal(signum)
+        # A script's background jobs ignore SIGINT, so call the handler instead of sending the
+        # signal.
+        handler = signal.getsignal(signal.SIGINT)
+        (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
+
+    previous = signal.signal(_TERMINATE, interrupt)
+    try:
+        yield
+    finally:
+        signal.signal(_TERMINATE, previous)
