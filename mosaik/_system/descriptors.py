@@ -11,7 +11,7 @@ So the node registers its descriptors here, and a fork handler gives them up in 
 * Sockets are registered by number and inode. `tracking` excludes a fork between creating a socket and
   registering it. A closed socket needs no removal, because its number no longer has that inode.
 * Files are registered by path, because engines such as SQLite and RocksDB open them out of our sight. The
-  child finds them in ``/proc/self/fd``.
+  child finds them in ``/proc/self/fd``, or on macOS in ``/dev/fd``.
 
 The child does not close a descriptor. It puts ``/dev/null``, opened read-only, in its place. The inherited
 objects still hold the number and may close it or write to it later; neither can then reach the parent's peer
@@ -26,6 +26,7 @@ import asyncio
 import os
 import signal
 import socket
+import sys
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
@@ -38,6 +39,8 @@ from mosaik._system.gevent import native_rlock, unpatched
 #: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
 #: Reentrant, because a signal handler may fork.
 tracking: Final = native_rlock()
+
+_LISTING: Final = "/dev/fd" if sys.platform == "darwin" else "/proc/self/fd"
 
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 _files: Final[dict[object, Callable[[Path], bool]]] = {}
@@ -105,12 +108,22 @@ def _open_sockets() -> list[int]:
 def _open_files(tests: Collection[Callable[[Path], bool]]) -> list[int]:
     found: list[int] = []
     with suppress(OSError):  # without /proc the files stay open, which holds no lock
-        for name in os.listdir("/proc/self/fd") if tests else ():
+        for name in os.listdir(_LISTING) if tests else ():
             with suppress(OSError):  # the listing's own descriptor is closed by now
-                target = os.readlink(f"/proc/self/fd/{name}").removesuffix(" (deleted)")
+                target = _path_of(int(name))
                 if target.startswith("/") and any(each(Path(target)) for each in tests):
                     found.append(int(name))
     return found
+
+
+def _path_of(descriptor: int) -> str:
+    if sys.platform == "darwin":
+        import fcntl
+
+        path = fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(1024))  # MAXPATHLEN
+        return os.fsdecode(path.partition(b"\0")[0])
+    else:
+        return os.readlink(f"{_LISTING}/{descriptor}").removesuffix(" (deleted)")
 
 
 def _unshare(loop: Any) -> None:

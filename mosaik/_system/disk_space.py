@@ -3,15 +3,18 @@
 import errno
 import sys
 from pathlib import Path
+from typing import Final
 
 #: ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL and ERROR_DISK_QUOTA_EXCEEDED.
-_WINDOWS_FULL = (39, 112, 1295)
+_WINDOWS_FULL: Final = (39, 112, 1295)
 
 
 def allocated_size(path: Path) -> int:
     """Return the bytes of a file that take space on the disk."""
     if sys.platform == "win32":
-        return path.stat().st_size  # A file has no holes unless its writer asks for them.
+        from mosaik._system import windows
+
+        return windows.allocated_size(str(path))
     else:
         return path.stat().st_blocks * 512
 

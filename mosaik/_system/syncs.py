@@ -31,6 +31,8 @@ def _find_full_sync() -> int | None:
 
 
 _FULL_SYNC: Final = _find_full_sync()
+#: True if a library that calls only `fsync` does not reach the medium.
+NEEDS_FULL_SYNC: Final = _FULL_SYNC is not None
 
 
 def sync_file(descriptor: int) -> None:

@@ -63,6 +63,7 @@ if sys.platform == "win32":
         _kernel.CreateFileW, HANDLE, LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE
     )
     _create_directory = _declare(_kernel.CreateDirectoryW, BOOL, LPCWSTR, LPVOID)
+    _stored_size = _declare(_kernel.GetCompressedFileSizeW, DWORD, LPCWSTR, LPVOID)
     _flush = _declare(_kernel.FlushFileBuffers, BOOL, HANDLE)
     _close = _declare(_kernel.CloseHandle, BOOL, HANDLE)
     _free = _declare(_kernel.LocalFree, LPVOID, LPVOID)
@@ -109,6 +110,13 @@ if sys.platform == "win32":
             _require(_flush(handle), path)
         finally:
             _close(handle)
+
+    def allocated_size(path: str) -> int:
+        high = DWORD()
+        ctypes.set_last_error(0)
+        low: int = _stored_size(_checked(path), byref(high))
+        _require(low != DWORD(-1).value or not ctypes.get_last_error(), path)
+        return high.value << 32 | low
 
     @cache
     def this_user() -> str:

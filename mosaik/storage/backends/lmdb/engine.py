@@ -13,7 +13,7 @@ overwrite pages that only appear to be free.
 
 The memory map has a fixed size. When it is full, LMDB aborts the transaction without writing
 anything. The engine then doubles the map, up to ``max_map_size``, and retries. The file never
-shrinks.
+shrinks. On Windows it is a sparse file as long as the map.
 
 A sync that extends a file must also commit the file system's journal, which about doubles the cost
 of a small transaction. So the engine writes zeros ahead of the last page, and one sync in many
@@ -64,7 +64,8 @@ from mosaik._system.files import write_at
 from mosaik._system.syncs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
-from mosaik.storage.contract import Capability, Description
+from mosaik.storage.backends.guarantees import WITH_SYNC, WITHOUT_SYNC
+from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.store.open import unavailable
@@ -74,8 +75,6 @@ if TYPE_CHECKING:
     import lmdb
 
 
-_CAPABILITIES: Final = frozenset(Capability)
-_NEED_SYNC: Final = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}
 #: The value of ``lmdb.open(lib_version=...)`` that selects the 0.9 file format.
 _ENGINE_0_9: Final = 0
 #: A rough upper bound, in bytes, on the tree pages that a transaction writes besides its segments.
@@ -359,13 +358,16 @@ class LmdbEngine:
         """Return whether the store is still usable after a failed commit, which then had no effect.
 
         New pages never overwrite pages in use, and are written before the meta page. If writing the
-        meta page itself failed, LMDB refuses all further transactions.
+        meta page itself failed, LMDB refuses all further transactions. If only its sync failed, which is a
+        separate step on macOS, the page holds the id that the next transaction gets.
         """
         try:
-            self._environment.begin(write=True).abort()
+            transaction = self._environment.begin(write=True)
+            next_id = transaction.id()
+            transaction.abort()
+            return next_id > self._environment.info()["last_txnid"]
         except self._lmdb.Error:
             return False
-        return True
 
     def _commit(self, changes: Sequence[Change]) -> None:
         with self._environment.begin(write=True) as transaction:
@@ -423,7 +425,7 @@ class LmdbEngine:
         return Description(
             url=self._url,
             engine=f"LMDB {version}",
-            capabilities=_CAPABILITIES if full else _CAPABILITIES - _NEED_SYNC,
+            capabilities=WITH_SYNC if full else WITHOUT_SYNC,
             settings={
                 "sync": str(bool(flags["sync"])),
                 "metasync": str(bool(flags["metasync"])),
@@ -471,7 +473,7 @@ plugin: Final = EnginePlugin(
     _connect,
     files=("data.mdb", "lock.mdb"),
     inspect=_inspect,
-    capabilities=_CAPABILITIES,
+    capabilities=WITH_SYNC,
     drivers=("lmdb",),
     install="pip install 'mosaik-raft[lmdb]'",
 )

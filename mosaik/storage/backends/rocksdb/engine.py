@@ -45,6 +45,7 @@ from mosaik._system.file_lock import EngineLock
 from mosaik._system.forks import skip_native_exit_handlers
 from mosaik._system.fs import stat_if_exists
 from mosaik._system.limits import open_files_limit
+from mosaik._system.syncs import NEEDS_FULL_SYNC
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -54,6 +55,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
+from mosaik.storage.backends.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.backends.rocksdb.preflight import (
     ROCKSDB_REMEDY,
     SAVED_COPY_NAME,
@@ -64,15 +66,22 @@ from mosaik.storage.backends.rocksdb.preflight import (
     saved_files,
     truncate_torn_batch,
 )
-from mosaik.storage.contract import Capability, Description
+from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size
 
 T = TypeVar("T")
-_CAPABILITIES: Final = frozenset(Capability)
+#: rocksdict's wheels for macOS are built without F_FULLFSYNC. A full sync after each commit would not
+#: suffice, because a background flush deletes a write-ahead log after a plain sync of its table file.
+_CAPABILITIES: Final = WITHOUT_SYNC if NEEDS_FULL_SYNC else WITH_SYNC
 _CORRUPTION: Final = "Corruption: "
+_LOCKED: Final = (
+    "IO error: lock ",
+    "IO error: While lock file",
+    "IO error: Failed to create lock file",
+)
 _STALLED: Final = "Result incomplete: Write stall"
 #: Seconds between retries of a write that RocksDB refused because of a write stall.
 _STALL_PAUSE: Final = 0.005
@@ -126,7 +135,7 @@ def classify(error: Exception, url: str) -> StorageError | None:
         return CorruptEntry(0, f"RocksDB reports corruption: {message}; {ROCKSDB_REMEDY}", url=url)
     if message.startswith("IO error: No space left on device"):
         return StorageFull(f"RocksDB: {message}", url=url)
-    if message.startswith(("IO error: lock ", "IO error: While lock file")):
+    if message.startswith(_LOCKED):
         return StorageLocked(
             f"another program has the database open: {message}", url=url, is_transient=True
         )

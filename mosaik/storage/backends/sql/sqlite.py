@@ -39,18 +39,17 @@ import msgspec
 
 from mosaik._system.file_lock import EngineLock
 from mosaik._system.files import open_file
-from mosaik._system.syncs import rewrite_and_sync, sync_directory
+from mosaik._system.syncs import NEEDS_FULL_SYNC, rewrite_and_sync, sync_directory
 from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
+from mosaik.storage.backends.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.backends.sql.appends import ROWS_PER_INSERT, appended_rows
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
-from mosaik.storage.contract import Capability, Description
+from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.store.open import unavailable
 
-_CAPABILITIES: Final = frozenset(Capability)
-_NEED_SYNC: Final = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}
 #: In bytes. Large segments are about 10% cheaper to write than with SQLite's default of 4096.
 _PAGE_SIZE: Final = 8192
 #: The approximate WAL size, in bytes, that triggers a checkpoint. It bounds the work of the next
@@ -152,6 +151,7 @@ class SqliteEngine:
         run("PRAGMA locking_mode=EXCLUSIVE")
         mode = run("PRAGMA journal_mode=WAL").fetchone()[0]
         run("PRAGMA synchronous=FULL")
+        run("PRAGMA fullfsync=ON")  # affects only macOS, and covers checkpoints too
         run("PRAGMA wal_autocheckpoint=0")
         run(f"PRAGMA journal_size_limit={_WAL_LIMIT}")
         run("PRAGMA secure_delete=OFF")  # some distributions enable it by default
@@ -351,11 +351,16 @@ class SqliteEngine:
         with self._translate_errors():
             mode, level = self._pragma("journal_mode"), _SYNCHRONOUS[self._pragma("synchronous")]
             reported = {name: str(self._pragma(name)) for name in _REPORTED}
-        full = mode == "wal" and level in {"FULL", "EXTRA"}
+            full = mode == "wal" and level in {"FULL", "EXTRA"}
+            if NEEDS_FULL_SYNC:
+                reported["fullfsync"] = str(self._pragma("fullfsync"))
+                # Apple's own build of SQLite answers that setting with a mere write barrier.
+                build = self._cursor.execute("SELECT sqlite_source_id()").fetchone()[0]
+                full = full and reported["fullfsync"] == "1" and not build.endswith("aapl")
         return Description(
             url=self._url,
             engine=f"SQLite {sqlite3.sqlite_version}",
-            capabilities=_CAPABILITIES if full else _CAPABILITIES - _NEED_SYNC,
+            capabilities=WITH_SYNC if full else WITHOUT_SYNC,
             settings={"journal_mode": str(mode), "synchronous": level, **reported},
         )
 
@@ -448,6 +453,6 @@ sqlite: Final = EnginePlugin(
     SqliteOptions,
     _connect,
     layout=Layout.FILE,
-    capabilities=_CAPABILITIES,
+    capabilities=WITH_SYNC,
     suffix=".db",
 )

@@ -31,6 +31,7 @@ from itertools import product
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from mosaik._system.files import OPEN_FILES_ARE_PINNED
 from mosaik._system.syncs import sync_directory
 from mosaik.errors import CorruptEntry
 from mosaik.storage.backends.saved_copy import SavedCopy, copy_synced, rename_synced
@@ -54,6 +55,9 @@ class SavedWal(SavedCopy):
     def create(self) -> None:
         self.archive_if_stale()  # an old copy can reappear if its deletion was not synced
         if self.exists or not _file_size(self.original):
+            return
+        if OPEN_FILES_ARE_PINNED:  # A link could not be discarded while SQLite has the WAL open.
+            self.detach()
             return
         try:
             os.link(self.original, self.path)
