@@ -16,13 +16,14 @@ CLIENTS_STAMP := $(CLIENTS)/.installed
 NODE_CLIENT := $(CLIENTS)/node_modules/etcd3
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-slow test-all test-etcd test-release check fix docs bench simulate cards golden messages soak lock clean
+.PHONY: help install demo test test-slow test-all test-macos test-etcd test-release check fix docs bench simulate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
 	@echo "make test              test every feature once"
 	@echo "make test-slow         run the slow tests: simulation seeds, planted bugs, crash states"
 	@echo "make test-all          run both"
+	@echo "make test-macos        run the demo and the tests on Linux, with what macOS lacks hidden"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
 	@echo "make test-release      install the wheel and the source archive, and validate the deployment files"
 	@echo "make check             check format, lint, types and imports; changes nothing"
@@ -53,6 +54,10 @@ test-slow: $(DEV_STAMP)
 
 test-all: $(DEV_STAMP)
 	@$(BIN)/python -m tests.run all $(ARGS)
+
+test-macos: $(DEV_STAMP)
+	@$(BIN)/python -m tests.macos $(MAKE) demo ARGS=
+	@$(BIN)/python -m tests.macos $(MAKE) test
 
 # A test whose program is missing is skipped, and says how to install it. The files with_*.py run only here.
 test-etcd: $(DEV_STAMP) $(CLIENTS_STAMP) $(NODE_CLIENT)

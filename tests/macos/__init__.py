@@ -1,0 +1,1 @@
+"""An imitation of macOS on Linux. It hides what macOS lacks, and says nothing about its kernel."""
