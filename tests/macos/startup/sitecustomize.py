@@ -13,7 +13,6 @@ import signal
 import socket
 import sys
 from contextlib import suppress
-from types import ModuleType
 from typing import Any, Final
 
 MISSING: Final = {
@@ -33,12 +32,12 @@ F_FULLFSYNC: Final = 51
 STANDARD_LIBRARY: Final = os.path.dirname(os.__file__)
 
 
-class System(ModuleType):
-    @property
-    def platform(self) -> str:
-        caller = sys._getframe(1).f_code.co_filename
-        is_foreign = caller.startswith((STANDARD_LIBRARY, "<frozen")) or "-packages/" in caller
-        return "linux" if is_foreign else "darwin"
+def platform_for_caller(name: str) -> str:
+    if name != "platform":
+        raise AttributeError(f"module 'sys' has no attribute {name!r}")
+    caller = sys._getframe(1).f_code.co_filename
+    is_foreign = caller.startswith((STANDARD_LIBRARY, "<frozen")) or "-packages/" in caller
+    return "linux" if is_foreign else "darwin"
 
 
 def refuse_missing(event: str, arguments: tuple[Any, ...]) -> None:
@@ -72,4 +71,5 @@ for module, names in MISSING.items():
             module.__all__.remove(name)
 del sys.modules["selectors"]  # It has chosen epoll.
 sys.addaudithook(refuse_missing)
-sys.modules["sys"].__class__ = System
+vars(sys).update(__getattr__=platform_for_caller)
+del vars(sys)["platform"]
