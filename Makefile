@@ -16,7 +16,7 @@ CLIENTS_STAMP := $(CLIENTS)/.installed
 NODE_CLIENT := $(CLIENTS)/node_modules/etcd3
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-slow test-all test-macos test-etcd test-release check fix docs bench simulate cards golden messages soak lock clean
+.PHONY: help install demo test test-slow test-all test-macos test-etcd test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -27,6 +27,7 @@ help:
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
 	@echo "make test-release      install the wheel and the source archive, and validate the deployment files"
 	@echo "make check             check format, lint, types and imports; changes nothing"
+	@echo "make check-systems     check the types of the whole library for macOS and Windows"
 	@echo "make fix               format the code and apply safe lint fixes"
 	@echo "make docs              build the documentation site into .mosaik/site"
 	@echo "make bench             compare the backends, and mosaik with etcd and PySyncObj"
@@ -75,9 +76,22 @@ check: $(DEV_STAMP)
 	check $(BIN)/ruff check --no-fix $(SOURCES); \
 	$(BIN)/mypy >.mosaik/mypy.txt 2>&1 & mypy=$$!; \
 	check $(BIN)/basedpyright --pythonpath $(BIN)/python; \
+	for system in Darwin Windows; do \
+		check $(BIN)/basedpyright --pythonpath $(BIN)/python --pythonplatform $$system mosaik/_system; \
+	done; \
 	check $(BIN)/lint-imports --no-cache; \
 	echo "== $(BIN)/mypy"; wait $$mypy || status=1; cat .mosaik/mypy.txt; \
 	exit $$status
+
+# It takes minutes, so `make check` covers only mosaik/_system. The files left out refuse to run there.
+PORTABLE = $(shell find mosaik -name '*.py' | grep -Ev 'testing/(storage/worker/|storage/harness/injector|servers/postgres)')
+check-systems: $(DEV_STAMP)
+	@for system in darwin win32; do echo "== mypy, $$system"; \
+		$(BIN)/mypy --platform $$system --cache-dir .mypy_cache/$$system --follow-imports silent $(PORTABLE) || exit; \
+	done
+	@for system in Darwin Windows; do echo "== basedpyright, $$system"; \
+		$(BIN)/basedpyright --pythonpath $(BIN)/python --pythonplatform $$system $(PORTABLE) || exit; \
+	done
 
 fix: $(DEV_STAMP)
 	$(BIN)/ruff format $(SOURCES)

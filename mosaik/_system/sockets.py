@@ -1,6 +1,8 @@
 """Socket options, and waiting for a socket on any event loop."""
 
 import asyncio
+import errno
+import os
 import select
 import socket
 import sys
@@ -9,6 +11,20 @@ from typing import Final
 
 #: Seconds between two looks at a socket. Windows' timers are no finer.
 _POLL_INTERVAL: Final = 0.016
+_UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
+#: ERROR_NETWORK_UNREACHABLE and ERROR_HOST_UNREACHABLE, for which Python has no `errno`.
+_WINDOWS_UNREACHABLE: Final = (1231, 1232)
+
+
+def is_unreachable(error: OSError) -> bool:
+    return error.errno in _UNREACHABLE or getattr(error, "winerror", None) in _WINDOWS_UNREACHABLE
+
+
+def system_message(error: OSError) -> str:
+    """Return the system's text for a socket's error. On Windows, `os.strerror` does not know these."""
+    if sys.platform != "win32" and error.errno and error.errno > 0:
+        return os.strerror(error.errno)
+    return str(error)
 
 
 def allow_rebinding(listener: socket.socket) -> None:

@@ -124,7 +124,7 @@ if sys.platform == "win32":
         token = HANDLE()
         _require(_open_token(_this_process(), _TOKEN_QUERY, byref(token)))
         try:
-            user = (LPVOID * 32)()  # a pointer to the SID, followed by the SID
+            user = (ctypes.c_size_t * 32)()  # a pointer to the SID, followed by the SID
             _require(_read_token(token, _TOKEN_USER, user, ctypes.sizeof(user), byref(DWORD())))
             return _sid_text(user[0])
         finally:

@@ -16,6 +16,7 @@ import click
 
 import mosaik
 from mosaik._system.console import is_broken_pipe, use_utf8_output
+from mosaik._system.files import open_file
 from mosaik._system.signals import interrupted_by_sigterm
 from mosaik.cli.lazy import LazyCommand, LazyGroup
 from mosaik.cli.local_classes import allow_local_stores
@@ -118,4 +119,4 @@ def _error_prefix(error: OSError) -> str:
 
 def _discard_output() -> None:
     """Redirect standard output to /dev/null, so that the flush at exit does not fail again."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    os.dup2(open_file(os.devnull, os.O_WRONLY), sys.stdout.fileno())

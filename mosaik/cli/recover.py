@@ -9,6 +9,7 @@ from typing import Final
 
 import click
 
+from mosaik._system.files import open_file
 from mosaik.admin.force_new.apply import apply_plan, identify_store
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan, plan_from_bytes, plan_to_bytes
 from mosaik.admin.inspect import select_groups
@@ -190,7 +191,7 @@ def _reserve_file(path: Path) -> Generator[None]:
         )
     try:
         # Only the owner may read the plan, because it lists the locations of the group's stores.
-        os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
+        os.close(open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     except FileExistsError as error:
         raise ConfigError(f"{path} already exists; choose another file with -o") from error
     except OSError as error:

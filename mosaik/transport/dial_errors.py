@@ -1,16 +1,12 @@
 """Conversion of low-level dial failures to a `DialError` that names the cause."""
 
-import errno
-import os
 import socket
 import ssl
 from collections.abc import Mapping
-from typing import Final
 
+from mosaik._system.sockets import is_unreachable, system_message
 from mosaik.errors import DialCause, DialError, LinkClosed, ProtocolViolation
 from mosaik.transport.contract import CloseReason
-
-_UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
 
 
 def lookup_error(error: Exception) -> DialError:
@@ -31,9 +27,9 @@ def connect_error(error: OSError) -> DialError:
         )
     if isinstance(error, ConnectionRefusedError):
         return DialError("connection refused (nothing listens on that port)", DialCause.REFUSED)
-    # The event loop's message is always "Connect call failed", so use the errno's text.
-    reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
-    if error.errno in _UNREACHABLE:
+    # The event loop's message is always "Connect call failed", so use the system's text.
+    reason = system_message(error)
+    if is_unreachable(error):
         return DialError(f"unreachable ({reason})", DialCause.UNREACHABLE)
     return DialError(reason)
 

@@ -1,6 +1,5 @@
 """``mosaik key rotate``: replace the key of a running group."""
 
-import os
 import stat
 from contextlib import suppress
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 import click
 
 from mosaik._system.syncs import sync_directory
+from mosaik._system.users import copy_owner
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import group_access_option, json_option
 from mosaik.cli.output import format_table, print_result, printable
@@ -123,7 +123,7 @@ def _rewrite(path: Path, key: GroupKey) -> None:
     key.write_file(draft)
     original = path.stat()
     with suppress(PermissionError):
-        os.chown(draft, original.st_uid, original.st_gid)
+        copy_owner(original, draft)
         draft.chmod(stat.S_IMODE(original.st_mode))
     draft.replace(path)
     sync_directory(path.parent)

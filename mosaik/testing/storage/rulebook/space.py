@@ -10,6 +10,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
+from mosaik._system.disk_space import allocated_size
 from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
@@ -33,7 +34,7 @@ def _stored_bytes(context: RuleContext, directory: Path) -> int:
     total = 0
     for path in context.backend.files(directory):
         with suppress(FileNotFoundError):  # The engine may delete files in the background.
-            total += path.stat().st_blocks * 512
+            total += allocated_size(path)
     return total
 
 
