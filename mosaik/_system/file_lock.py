@@ -93,13 +93,9 @@ class FileLock(_Lock):
 def _lock_exclusively(descriptor: int) -> None:
     """Lock a file until the descriptor is closed, or raise `BlockingIOError`."""
     if sys.platform == "win32":
-        import msvcrt
+        from mosaik._system import windows
 
-        os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
-        try:
-            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-        except PermissionError as error:
-            raise BlockingIOError from error
+        windows.lock_byte(descriptor, _LOCKED_BYTE)
     else:
         import fcntl
 

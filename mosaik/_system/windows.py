@@ -21,6 +21,8 @@ if sys.platform == "win32":
     _SHARE_DELETE: Final = 4
     _OPEN_EXISTING: Final = 3
     _BACKUP_SEMANTICS: Final = 0x0200_0000
+    _OPEN_REPARSE_POINT: Final = 0x0020_0000
+    _LOCK_VIOLATION: Final = 33
     _TOKEN_QUERY: Final = 8
     _TOKEN_USER: Final = 1
     _SE_FILE_OBJECT: Final = 1
@@ -64,6 +66,7 @@ if sys.platform == "win32":
     )
     _create_directory = _declare(_kernel.CreateDirectoryW, BOOL, LPCWSTR, LPVOID)
     _stored_size = _declare(_kernel.GetCompressedFileSizeW, DWORD, LPCWSTR, LPVOID)
+    _lock = _declare(_kernel.LockFile, BOOL, HANDLE, DWORD, DWORD, DWORD, DWORD)
     _flush = _declare(_kernel.FlushFileBuffers, BOOL, HANDLE)
     _close = _declare(_kernel.CloseHandle, BOOL, HANDLE)
     _free = _declare(_kernel.LocalFree, LPVOID, LPVOID)
@@ -84,15 +87,22 @@ if sys.platform == "win32":
         """Return a binary descriptor that children do not inherit. ``flags`` are those of `os.open`."""
         direction = flags & (os.O_WRONLY | os.O_RDWR)
         disposition = _DISPOSITIONS[flags & (os.O_CREAT | os.O_EXCL | os.O_TRUNC)]
+        options = _OPEN_REPARSE_POINT if flags & os.O_EXCL else 0  # Follow no dangling link.
         share = _SHARE_READ_WRITE | (_SHARE_DELETE if movable else 0)
         with _only_this_user() as attributes:
             security = attributes if private and flags & os.O_CREAT else None
-            handle = _open(path, _ACCESS[direction], share, security, disposition, 0)
+            handle = _open(path, _ACCESS[direction], share, security, disposition, options)
         try:
             return msvcrt.open_osfhandle(handle, direction | os.O_NOINHERIT)
         except OSError:
             _close(handle)
             raise
+
+    def lock_byte(descriptor: int, offset: int) -> None:
+        """Lock one byte exclusively, or raise `BlockingIOError`."""
+        if not _lock(msvcrt.get_osfhandle(descriptor), offset, 0, 1, 0):
+            code = ctypes.get_last_error()
+            raise BlockingIOError if code == _LOCK_VIOLATION else ctypes.WinError(code)
 
     def create_private_directory(path: str) -> None:
         """Create a directory for this user only. Files that any library creates in it inherit that."""
