@@ -17,6 +17,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple
 
+from mosaik._system.syncs import sync_data
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.run import Entries, join_runs, seal_runs
 from mosaik.storage import LogIdentity, list_backends, open_storage
@@ -45,7 +46,7 @@ class BareFile:
     def append(self, blob: bytes) -> None:
         """Write the bytes and sync them."""
         os.write(self._descriptor, blob)
-        os.fdatasync(self._descriptor)
+        sync_data(self._descriptor)
 
     def close(self) -> None:
         """Close the file."""

@@ -148,3 +148,9 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
             report.outcome = "failed"
             report.longrepr = f"strace is required: {reason}"
     return report
+
+
+@pytest.fixture
+def plain_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the library sync with `os.fsync` on macOS too, for a test that replaces that function."""
+    monkeypatch.setattr("mosaik._system.syncs._FULL_SYNC", None)

@@ -316,10 +316,10 @@ async def test_close_leaves_no_task_or_descriptor() -> None:
             await until(lambda: one.discovery().catalog().tagged(Digest("t")))
 
     await run()
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     for _ in range(3):
         await run()
-    assert len(os.listdir("/proc/self/fd")) <= before
+    assert len(os.listdir("/dev/fd")) <= before
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 

@@ -29,6 +29,7 @@ import trustme
 
 from bench.groups.system import Done, Route, Send, Target, Workload
 from bench.load import KEYS, key_names
+from mosaik._system.syncs import sync_data
 from mosaik.cli.node.run import run_async
 from mosaik.testing import Process
 
@@ -107,7 +108,7 @@ class _Member:
             writes = [self._writes.get() for _ in range(max(1, self._writes.qsize()))]
             offset += os.pwrite(file, b"".join(data for data, _ in writes), offset)
             offset = offset if offset < _LOG_SIZE else 0
-            os.fdatasync(file)
+            sync_data(file)
             for _, on_synced in writes:
                 self._loop.call_soon_threadsafe(on_synced)
 

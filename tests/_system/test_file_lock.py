@@ -32,7 +32,7 @@ def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
         assert holder.stdout.readline() == b"held\n"
         with pytest.raises(LockHeld, match=f"process {holder.pid}"):
             FileLock(tmp_path / "lock")
-        holder.send_signal(signal.SIGKILL)
+        holder.kill()
         holder.wait()
     FileLock(tmp_path / "lock").release()
 
@@ -51,7 +51,7 @@ def test_lock_is_acquired_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.Mon
     def full(*_: object) -> int:
         raise OSError(errno.ENOSPC, "no space left on device")
 
-    monkeypatch.setattr(os, "pwrite", full)
+    monkeypatch.setattr(file_lock, "write_at", full)
     lock = FileLock(tmp_path / "lock")
     with pytest.raises(LockHeld, match="another process"):
         FileLock(tmp_path / "lock")

@@ -10,8 +10,10 @@ import pytest
 
 from mosaik._util.secret_file import KeyFile, read_secret_file, write_new_file
 from mosaik.errors import ConfigError
+from tests.platforms import needs_posix
 
 
+@needs_posix("file modes")
 def test_new_file_is_private_and_reads_back(tmp_path: Path) -> None:
     path = tmp_path / "key"
     before = os.umask(0)
@@ -24,6 +26,7 @@ def test_new_file_is_private_and_reads_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o620, 0o604, 0o602, 0o610, 0o601, 0o644])
+@needs_posix("file modes")
 def test_secret_accessible_to_other_users_is_refused(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "key"
     write_new_file(path, "test key", b"secret")
@@ -36,6 +39,7 @@ def test_secret_accessible_to_other_users_is_refused(tmp_path: Path, mode: int) 
 
 
 @pytest.mark.parametrize("mode", [0o660, 0o620, 0o602, 0o666])
+@needs_posix("file modes")
 def test_public_key_writable_by_other_users_is_refused(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "key"
     write_new_file(path, "test key", b"public")
@@ -46,6 +50,7 @@ def test_public_key_writable_by_other_users_is_refused(tmp_path: Path, mode: int
         KeyFile(path, "test key", limit=100).require_trusted()
 
 
+@needs_posix("file modes")
 def test_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its owner can change it at any time."""
     path = tmp_path / "key"
@@ -62,6 +67,7 @@ def test_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.Mon
         kept.require_trusted()  # root can change any file anyway
 
 
+@needs_posix("symbolic links")
 def test_existing_file_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "key"
     write_new_file(path, "test key", b"first")
@@ -74,6 +80,8 @@ def test_existing_file_is_not_overwritten(tmp_path: Path) -> None:
     assert not (tmp_path / "elsewhere").exists()
 
 
+@needs_posix("fsync of a directory")
+@pytest.mark.usefixtures("plain_fsync")
 def test_new_file_is_synced_before_its_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,6 +96,7 @@ def test_new_file_is_synced_before_its_directory(
     assert synced == [(tmp_path / "key").stat().st_ino, tmp_path.stat().st_ino]
 
 
+@pytest.mark.usefixtures("plain_fsync")
 def test_failed_write_removes_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(descriptor: int) -> None:
         raise OSError(28, "No space left on device")

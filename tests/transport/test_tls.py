@@ -29,6 +29,7 @@ from mosaik.transport import (
 )
 from mosaik.transport.contract import MAX_FIRST_FRAME
 from mosaik.transport.frames import DATA, HEADER, HELLO, Hello, close_frame
+from tests.platforms import needs_linux
 from tests.transport.echo import NETWORK, SECRET, Node, client_context, hello
 from tests.waiting import leave_time, turns, until
 
@@ -291,6 +292,7 @@ async def test_empty_frames_apply_backpressure() -> None:
     await server.close()
 
 
+@needs_linux("/proc")
 def test_private_key_is_not_written_to_file_system(monkeypatch: pytest.MonkeyPatch) -> None:
     loaded: list[str] = []
     original = ssl.SSLContext.load_cert_chain

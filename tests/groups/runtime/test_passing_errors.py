@@ -75,7 +75,7 @@ async def until_retried(group: AnyGroup, counter: str) -> None:
 def spare_descriptors(count: int) -> Generator[None]:
     """Let this process open only ``count`` more files."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    highest = max(map(int, os.listdir("/proc/self/fd")))
+    highest = max(map(int, os.listdir("/dev/fd")))
     with ExitStack() as undo:
         undo.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
         resource.setrlimit(resource.RLIMIT_NOFILE, (highest + 1 + count, limits[1]))

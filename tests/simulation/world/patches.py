@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from mosaik._system.files import read_at
 from mosaik.consensus import Consensus
 from mosaik.coordination import lock
 from mosaik.groups.bonds import quiescence
@@ -22,6 +23,7 @@ from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
 from mosaik.groups.runtime.snapshots import download
 from mosaik.storage import writer
+from mosaik.storage.store.format import watermark
 from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 from mosaik.transport import multiplex
@@ -53,7 +55,7 @@ def patch_system(
     create_worker: Callable[[EngineStore], writer.Worker],
     create_core: Callable[..., Consensus],
 ) -> Generator[None]:
-    """Patch the clocks, random sources, `fdatasync` and the given factories until the block exits."""
+    """Patch the clocks, random sources, `sync_data` and the given factories until the block exits."""
     scheduler = context.scheduler
     cpu_seconds, cpu_rng = 0.0, random.Random(context.entropy.random())
 
@@ -73,8 +75,8 @@ def patch_system(
             return loop.wall_ms()
         return EPOCH_MS + int(scheduler.now * 1000)
 
-    def fdatasync(descriptor: int) -> None:
-        context.synced_files[descriptor] = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
+    def sync_data(descriptor: int) -> None:
+        context.synced_files[descriptor] = read_at(descriptor, os.fstat(descriptor).st_size, 0)
 
     def owner(_: object) -> str:
         return "a simulated process"
@@ -86,7 +88,7 @@ def patch_system(
         (time, "time_ns", lambda: wall_ms() * 1_000_000),
         (time, "time", lambda: wall_ms() / 1000),
         (os, "urandom", context.entropy.randbytes),
-        (os, "fdatasync", fdatasync),
+        (watermark, "sync_data", sync_data),
         (writer, "Worker", create_worker),
         (log_open, "open_unrecorded", open_store),
         (log_open, "_NEWEST_ENTRIES", context.scenario.tail_entries),

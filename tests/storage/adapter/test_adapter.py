@@ -157,7 +157,8 @@ def test_wrong_store_is_refused_before_it_holds_a_log(
         opened(store)
     if cls is ConnectsEarly:
         store.db.close()
-    assert not [each for each in threading.enumerate() if cls.__name__ in each.name]
+    names = [each.name for each in threading.enumerate() if "pytest_timeout" not in each.name]
+    assert not [name for name in names if cls.__name__ in name]
 
 
 @pytest.mark.parametrize("method", ["open", "state", "read", "write"])

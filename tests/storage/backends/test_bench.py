@@ -9,6 +9,7 @@ import pytest
 
 from bench import storage
 from mosaik.storage import list_backends
+from tests.platforms import needs_linux
 
 
 def test_benchmark_has_a_row_for_each_local_backend_and_none_for_wrappers(
@@ -22,6 +23,7 @@ def test_benchmark_has_a_row_for_each_local_backend_and_none_for_wrappers(
     }
 
 
+@needs_linux("fdatasync")
 def test_the_bare_file_syncs_each_batch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     done: list[str] = []
     write, sync = os.write, os.fdatasync

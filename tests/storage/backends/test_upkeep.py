@@ -50,10 +50,10 @@ def test_rocksdb_with_many_files_keeps_few_open(
 ) -> None:
     require("rocksdb")
     monkeypatch.setattr(resource, "getrlimit", Mock(return_value=(256, 256)))
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     with closing(RocksdbEngine(tmp_path, SMALL, "rocksdb")) as engine:
         for index in range(300):
             engine.commit([Change(log=LOG, segments=[(index, bytes(1 << 16))])])
         assert len(engine.segments(LOG, 0, 300, 1 << 30)) == 300
         assert len(list(tmp_path.glob("*.sst"))) > 100
-        assert len(os.listdir("/proc/self/fd")) - before < 64
+        assert len(os.listdir("/dev/fd")) - before < 64

@@ -17,6 +17,7 @@ from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots import file as file_module
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.testing.storage import SnapshotStoreConformance
+from tests.platforms import needs_linux, needs_posix
 from tests.storage.snapshots.support import collect, stream
 
 
@@ -25,6 +26,7 @@ class TestFileStore(SnapshotStoreConformance):
         return open_snapshot_store(None, data_dir=directory)
 
 
+@needs_linux("/proc")
 async def test_put_syncs_file_then_renames_then_syncs_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -42,6 +44,7 @@ async def test_put_syncs_file_then_renames_then_syncs_directory(
     assert syncs == [(tmp_path, False), (b"onetwo", False), (directory, True)]
 
 
+@needs_posix("file modes")
 async def test_files_are_private_to_their_owner(tmp_path: Path) -> None:
     await FileSnapshotStore(tmp_path / "new").put("a", stream(b"x"))
     modes = [stat.S_IMODE((tmp_path / path).stat().st_mode) for path in ("new", "new/a")]
@@ -51,6 +54,7 @@ async def test_files_are_private_to_their_owner(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("code", "error"), [(errno.ENOSPC, StorageFull), (errno.EIO, SnapshotUnavailable)]
 )
+@pytest.mark.usefixtures("plain_fsync")
 async def test_failed_sync_raises_typed_error_and_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, error: type[Exception]
 ) -> None:

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from mosaik._system.files import write_at
+from mosaik._system.syncs import sync_data
 from mosaik.errors import (
     CorruptEntry,
     StorageFull,
@@ -18,6 +20,7 @@ from mosaik.errors import (
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.storage.store.format import watermark
 from mosaik.storage.store.format.watermark import SLOT_SIZE, Header, Mark, Watermark
+from tests.platforms import needs_posix
 from tests.storage.support import Disk, abandon, end_of, entries, identity, open_disk
 
 HEADER = Header(b"s" * 16)
@@ -51,11 +54,13 @@ def test_flushed_marks_survive_reopening(path: Path) -> None:
     assert reopened.mark(b"c" * 32) == Mark()
 
 
+@needs_posix("fsync of a directory")
+@pytest.mark.usefixtures("plain_fsync")
 def test_create_syncs_file_then_renames_then_syncs_directory(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps: list[str] = []
-    fsync, rename = os.fsync, Path.rename
+    fsync, rename = os.fsync, Path.replace
 
     def synced(descriptor: int) -> None:
         steps.append("directory" if stat.S_ISDIR(os.fstat(descriptor).st_mode) else "file")
@@ -66,7 +71,7 @@ def test_create_syncs_file_then_renames_then_syncs_directory(
         return rename(old, new)
 
     monkeypatch.setattr(os, "fsync", synced)
-    monkeypatch.setattr(Path, "rename", renamed)
+    monkeypatch.setattr(Path, "replace", renamed)
     Watermark.create(path, HEADER).close()
     assert steps == ["file", "name", "directory"]
 
@@ -75,7 +80,7 @@ def test_unchanged_marks_are_not_written(path: Path, monkeypatch: pytest.MonkeyP
     mark = Watermark.create(path, HEADER)
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
-    monkeypatch.setattr("os.pwrite", None)
+    monkeypatch.setattr(watermark, "write_at", None)
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
     mark.lower(A, Mark(LogId(1, 10, 3)))
@@ -257,7 +262,7 @@ def assert_repeated_truncation_causes_no_alarm(path: Path, monkeypatch: pytest.M
     abandon(store)
     store = open_disk(disk, path)
     log = store.log(identity())
-    sync = os.fdatasync
+    sync = sync_data
 
     def killed(_: int) -> None:
         raise KeyboardInterrupt
@@ -267,11 +272,11 @@ def assert_repeated_truncation_causes_no_alarm(path: Path, monkeypatch: pytest.M
         sync(descriptor)
         durable = file.read_bytes()
 
-    monkeypatch.setattr(os, "fdatasync", killed)
+    monkeypatch.setattr(watermark, "sync_data", killed)
     with pytest.raises(KeyboardInterrupt):
         log.truncate(11)
     abandon(store)
-    monkeypatch.setattr(os, "fdatasync", synced)
+    monkeypatch.setattr(watermark, "sync_data", synced)
     store = open_disk(disk, path)
     store.log(identity()).truncate(11)
     abandon(store)
@@ -303,7 +308,7 @@ def test_truncation_after_partial_flush_causes_no_false_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The flush wrote one log's mark, and then found no space for the mark of a new log."""
-    disk, write = Disk(), os.pwrite
+    disk, write = Disk(), write_at
     store = open_disk(disk, tmp_path)
     log = store.log(identity("a"))
     log.append(entries(10))
@@ -315,7 +320,7 @@ def test_truncation_after_partial_flush_causes_no_false_alarm(
         return write(descriptor, content, at)
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "pwrite", full)
+        patch.setattr(watermark, "write_at", full)
         with pytest.raises(StorageFull):
             store.idle()
     log.truncate(6)
@@ -368,7 +373,7 @@ def test_failed_flush_poisons_store(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     def fail(_: int) -> None:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr("os.fdatasync", fail)
+    monkeypatch.setattr(watermark, "sync_data", fail)
     with pytest.raises(StoragePoisoned):
         store.idle()
     assert store.poisoned is not None
@@ -378,7 +383,7 @@ def _disk_full(*_: object) -> int:
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-@pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
+@pytest.mark.parametrize("call", ["write_at", "sync_data"])
 def test_log_keeps_its_slots_if_deletion_fails_on_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
@@ -390,7 +395,7 @@ def test_log_keeps_its_slots_if_deletion_fails_on_full_disk(
         store.idle()
     other.delete()  # Frees another pair of slots.
     with monkeypatch.context() as patch:
-        patch.setattr(os, call, _disk_full)
+        patch.setattr(watermark, call, _disk_full)
         with pytest.raises(StorageFull):
             log.delete()
     log.truncate(6)
@@ -403,7 +408,7 @@ def test_log_keeps_its_slots_if_deletion_fails_on_full_disk(
     store.close()
 
 
-@pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
+@pytest.mark.parametrize("call", ["write_at", "sync_data"])
 def test_truncation_on_full_disk_restores_mark(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
@@ -412,7 +417,7 @@ def test_truncation_on_full_disk_restores_mark(
     log.append(entries(10))
     store.idle()
     with monkeypatch.context() as patch:
-        patch.setattr(os, call, _disk_full)
+        patch.setattr(watermark, call, _disk_full)
         with pytest.raises(StorageFull):
             log.truncate(3)
     store.idle()
@@ -422,7 +427,7 @@ def test_truncation_on_full_disk_restores_mark(
     store.close()
 
 
-@pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
+@pytest.mark.parametrize("call", ["write_at", "sync_data"])
 def test_retried_lower_syncs_the_mark(
     path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
@@ -430,17 +435,17 @@ def test_retried_lower_syncs_the_mark(
     mark.acknowledge(A, Mark(LogId(1, 10, 3)))
     mark.flush()
     with monkeypatch.context() as patch:
-        patch.setattr(os, call, _disk_full)
+        patch.setattr(watermark, call, _disk_full)
         with pytest.raises(OSError, match="No space"):
             mark.lower(A, Mark(LogId(1, 2, 3)))
     synced: list[int] = []
-    sync = os.fdatasync
+    sync = sync_data
 
     def syncs(descriptor: int) -> None:
         synced.append(descriptor)
         sync(descriptor)
 
-    monkeypatch.setattr(os, "fdatasync", syncs)
+    monkeypatch.setattr(watermark, "sync_data", syncs)
     mark.lower(A, Mark(LogId(1, 2, 3)))
     assert synced, "the lowered mark was not synced"
     mark.close()
@@ -452,9 +457,9 @@ def test_watermark_is_closed_even_if_last_write_fails(
 ) -> None:
     store = open_disk(Disk(), tmp_path)
     store.log(identity()).append(entries(1))
-    watermark = store._watermark
-    assert watermark is not None
-    monkeypatch.setattr(os, "pwrite", _disk_full)
+    mark = store._watermark
+    assert mark is not None
+    monkeypatch.setattr(watermark, "write_at", _disk_full)
     with pytest.raises(StorageFull, match="no space"):
         store.close()
-    assert watermark._descriptor < 0
+    assert mark._descriptor < 0

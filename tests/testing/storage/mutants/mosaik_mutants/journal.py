@@ -133,7 +133,7 @@ class JournalEngine(MemoryEngine):
             at, data = at + done, data[done:]
 
     def sync_commit(self) -> None:
-        os.fdatasync(self.file)
+        getattr(os, "fdatasync", os.fsync)(self.file)
 
     def describe(self) -> Description:
         return Description(
