@@ -14,8 +14,6 @@ pass a sequence that has failed before, and Hypothesis would then report only th
 
 from __future__ import annotations
 
-import signal
-import threading
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -26,6 +24,7 @@ from hypothesis import HealthCheck, Phase, Verbosity, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis.errors import Flaky, HypothesisException
 
+from mosaik._system.cpu_timer import cpu_timer
 from mosaik.errors import MosaikError, Rejected
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines.calls import Command, Query
@@ -81,13 +80,7 @@ def _time_limit() -> Generator[None]:
     def interrupt(*_: object) -> None:
         raise TimeoutError(f"a step ran for {_STEP_SECONDS:g} s, which would stall the leader")
 
-    with ExitStack() as stack:
-        if threading.current_thread() is threading.main_thread():
-            stack.callback(
-                signal.signal, signal.SIGVTALRM, signal.signal(signal.SIGVTALRM, interrupt)
-            )
-            stack.callback(signal.setitimer, signal.ITIMER_VIRTUAL, 0)
-            signal.setitimer(signal.ITIMER_VIRTUAL, _STEP_SECONDS)
+    with cpu_timer(_STEP_SECONDS, interrupt):
         yield
 
 

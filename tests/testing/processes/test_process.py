@@ -14,9 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from mosaik._system.processes import Signals
 from mosaik.testing import free_ports
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import Process, ProcessEnded, RequestFailed
+from tests.platforms import needs_posix
 from tests.processes.support.hosts import RemoteProcess
 
 Make = Callable[[str], Process]
@@ -77,6 +79,7 @@ async def test_wait_for_event_times_out_on_silent_process(make: Make) -> None:
         await process.wait_for_event("never", timeout=0.2)
 
 
+@needs_posix("signals")
 async def test_kill_reaps_process_and_is_idempotent(make: Make) -> None:
     process = make("say(event='here'); sys.stdin.readline()")
     await process.start()
@@ -88,6 +91,7 @@ async def test_kill_reaps_process_and_is_idempotent(make: Make) -> None:
     assert not process.is_running
 
 
+@needs_posix("signals")
 async def test_stop_terminates_paused_process(make: Make) -> None:
     process = make(
         "signal.signal(15, lambda *_: sys.exit(7)); say(event='here'); sys.stdin.readline()"
@@ -95,6 +99,17 @@ async def test_stop_terminates_paused_process(make: Make) -> None:
     await process.start()
     await process.wait_for_event("here")
     process.send_signal(signal.SIGSTOP)
+    assert await process.stop() == 7
+
+
+async def test_stop_without_sigterm_ends_the_input_of_a_paused_process(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mosaik.testing.processes.process.HAS_SIGTERM", False)
+    process = make("say(event='here'); sys.stdin.read(); sys.exit(7)")
+    await process.start()
+    await process.wait_for_event("here")
+    process.send_signal(Signals.SIGSTOP)
     assert await process.stop() == 7
 
 
@@ -192,6 +207,7 @@ async def test_application_output_goes_to_log_not_events(make: Make, tmp_path: P
     assert (tmp_path / "log").read_text() == "hello\n5\n"
 
 
+@needs_posix("signals")
 async def test_kill_times_out_when_signal_cannot_be_delivered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -207,6 +223,7 @@ async def test_kill_times_out_when_signal_cannot_be_delivered(
     await process.wait()
 
 
+@needs_posix("signals")
 async def test_remote_signals_are_sent_concurrently(tmp_path: Path) -> None:
     both = threading.Barrier(2, timeout=10)
 
