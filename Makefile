@@ -26,6 +26,7 @@ help:
 	@echo "make test-macos        run the demo and the tests on Linux, with what macOS lacks hidden"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
 	@echo "make test-release      install the wheel and the source archive, and validate the deployment files"
+	@echo "make test-windows      run the portable tests on Windows' Python under Wine"
 	@echo "make check             check format, lint, types and imports; changes nothing"
 	@echo "make check-systems     check the types of the whole library for macOS and Windows"
 	@echo "make fix               format the code and apply safe lint fixes"
@@ -67,6 +68,10 @@ test-etcd: $(DEV_STAMP) $(CLIENTS_STAMP) $(NODE_CLIENT)
 # It needs the package index, and the oldest and the newest supported Python on the path.
 test-release: $(DEV_STAMP)
 	@$(BIN)/python -m pytest -v -rfEsP tests/deploy/with_*.py tests/deploy/test_files.py $(ARGS)
+
+# It says which programs are missing, and installs Windows' Python into .mosaik/windows.
+test-windows: $(DEV_STAMP)
+	@$(BIN)/python -m tests.windows $(ARGS)
 
 # Every check runs, so that one failure does not hide the next. mypy runs beside the others.
 check: $(DEV_STAMP)

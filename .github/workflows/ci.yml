@@ -58,3 +58,33 @@ jobs:
       - run: pip install --constraint constraints.txt '.[testing,containers]' ./examples/mosaik-storage-pg
       - run: pytest -ra
         working-directory: examples/mosaik-storage-pg
+
+  # See docs/reference/platforms.md, and "What depends on the interpreter" in docs/explanation/architecture.md.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { os: macos-15, python: "3.12", tests: tests/windows/portable.txt }
+          - { os: windows-2025, python: "3.12", tests: tests/windows/portable.txt }
+          - { os: ubuntu-24.04, python: "3.15", tests: tests/interpreter.txt }
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - if: runner.os == 'macOS'
+        name: Add the loopback addresses for partitions
+        run: for n in 1 2 3 4 5; do sudo ifconfig lo0 alias "127.0.1.$n"; done
+      - run: python -m pip install --constraint constraints.txt pip
+      - run: python -m pip install --constraint constraints.txt --editable '.[all]' --group portable
+      - run: python -m tests.run fast @${{ matrix.tests }}
+      - if: runner.os == 'macOS'
+        run: make test

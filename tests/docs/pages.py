@@ -39,7 +39,7 @@ _CLONE: Final = "/path/to/the/clone"
 
 def python_blocks(page: Path) -> list[str]:
     """Return the text of each Python block."""
-    return _PYTHON.findall(page.read_text())
+    return _PYTHON.findall(page.read_text("utf-8"))
 
 
 def files(page: Path) -> dict[str, str]:
