@@ -113,6 +113,7 @@ nav:
       - reference/store-format.md
       - reference/etcd.md
       - reference/network.md
+      - reference/platforms.md
       - reference/compatibility.md
       - reference/rust-crate.md
       - reference/simulator.md
