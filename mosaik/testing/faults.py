@@ -20,6 +20,8 @@ from typing import Annotated, Final
 
 import msgspec
 
+from mosaik._system.fs import make_directory
+from mosaik._system.sharing import when_unused
 from mosaik.errors import ConfigError, StorageFull
 from mosaik.storage import Change, Description, Engine, StorageURL, Store, open_storage
 from mosaik.storage.plugin import Plugin
@@ -55,14 +57,14 @@ _NO_FAULTS: Final = DiskFaults()
 
 def write_faults(data_dir: Path, faults: DiskFaults) -> None:
     """Set the faults of the node in `data_dir`, replacing any earlier ones."""
-    data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)  # The node may not have started yet.
+    make_directory(data_dir)  # The node may not have started yet.
     _write_atomically(data_dir / FAULTS_FILE, msgspec.json.encode(faults))
 
 
 def read_faults(data_dir: Path) -> DiskFaults:
     """Return the faults that are set for the node in `data_dir`."""
     try:
-        return _decode((data_dir / FAULTS_FILE).read_bytes())
+        return _decode(when_unused((data_dir / FAULTS_FILE).read_bytes))
     except FileNotFoundError:
         return _NO_FAULTS
 
@@ -70,7 +72,7 @@ def read_faults(data_dir: Path) -> DiskFaults:
 def read_failed_syncs(data_dir: Path) -> int:
     """Return the number of injected sync failures of the node in `data_dir`."""
     try:
-        return int((data_dir / FAILED_SYNCS_FILE).read_bytes())
+        return int(when_unused((data_dir / FAILED_SYNCS_FILE).read_bytes))
     except FileNotFoundError:
         return 0
 
@@ -78,7 +80,7 @@ def read_failed_syncs(data_dir: Path) -> int:
 def _write_atomically(path: Path, content: bytes) -> None:
     temporary = path.with_suffix(f"{path.suffix}.draft")
     temporary.write_bytes(content)
-    temporary.replace(path)
+    when_unused(lambda: temporary.replace(path))
 
 
 class _SwitchedEngine:

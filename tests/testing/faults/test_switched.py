@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from threading import Timer
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.testing.faults import FAULTS_FILE, DiskFaults, read_faults, write_faults
 from mosaik.testing.faults import switched as wrapper
 from mosaik.testing.processes.node import NodeDisk
 from tests.storage.support import PEER, entries, identity
@@ -118,3 +120,11 @@ def test_faults_can_be_set_before_node_starts(tmp_path: Path) -> None:
 def test_switched_store_requires_data_directory(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="this node has none"):
         open_storage(f"{wrapper.scheme}+sqlite://{tmp_path}/a.db", peer=PEER)
+
+
+def test_faults_can_be_replaced_while_the_node_reads_them(tmp_path: Path) -> None:
+    write_faults(tmp_path, DiskFaults())
+    with (tmp_path / FAULTS_FILE).open() as reading:
+        Timer(0.1, reading.close).start()
+        write_faults(tmp_path, DiskFaults(full=True))
+    assert read_faults(tmp_path).full
