@@ -118,14 +118,15 @@ class StateReader:
             raise unknown_attribute(attribute, known) if known else no_rows_error()
 
     def _restore(self) -> Replay:
-        with self._progress("loading the snapshot", None):
-            chunks = self._decrypted(read_snapshot_chunks(self._path, self._log))
-            return Replay(self._log.snapshot, chunks)
+        chunks = read_snapshot_chunks(self._path, self._log)
+        with self._progress("loading the snapshot", None), closing(chunks):
+            return Replay(self._log.snapshot, self._decrypted(chunks))
 
     def _entries(self, replay: Replay) -> Generator[Entry[Any], None, None]:
         covered = replay.moment.index
-        with self._progress("reading the log", self._log.count) as advance:
-            for run in self._decrypted(read_runs(self._path, self._log)):
+        runs = read_runs(self._path, self._log)
+        with self._progress("reading the log", self._log.count) as advance, closing(runs):
+            for run in self._decrypted(runs):
                 yield from (entry for entry in run if entry.index > covered)
                 advance(len(run))
 

@@ -34,7 +34,15 @@ import functools
 import os
 import struct
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Generator,
+    Iterator,
+    Sequence,
+)
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, TypeVar
@@ -340,7 +348,7 @@ def check_backup(path: Path, report: Callable[[int], None] | None = None) -> Bac
     return BackupContents(headers[0], tuple(logs), path.stat().st_size)
 
 
-def read_runs(path: Path, header: LogHeader) -> Iterator[list[Entry[Any]]]:
+def read_runs(path: Path, header: LogHeader) -> Generator[list[Entry[Any]]]:
     """Yield the entries of one log of a backup, in runs. Raises the same errors as `check_backup`."""
     return (piece for piece in _read_log(path, header) if isinstance(piece, list))
 
@@ -350,7 +358,7 @@ def read_snapshot(path: Path, header: LogHeader) -> Iterator[bytes]:
     return (piece for piece in _read_log(path, header) if isinstance(piece, bytes))
 
 
-def read_snapshot_chunks(path: Path, header: LogHeader) -> Iterator[bytes]:
+def read_snapshot_chunks(path: Path, header: LogHeader) -> Generator[bytes]:
     """Yield the chunks of one log's snapshot. Raises the same errors as `check_backup`."""
     if header.snapshot is not None:
         decoder = _decoder(header.identity, header.snapshot)
