@@ -16,7 +16,7 @@ CLIENTS_STAMP := $(CLIENTS)/.installed
 NODE_CLIENT := $(CLIENTS)/node_modules/etcd3
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-slow test-all test-macos test-etcd test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
+.PHONY: help install demo test test-slow test-all test-macos test-windows test-etcd test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"

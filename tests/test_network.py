@@ -28,6 +28,7 @@ from mosaik.testing import free_ports
 from mosaik.tickets import Es256SigningKey, Jwt, JwtTicketBuilder
 from mosaik.transport import CloseReason, Identity, Link, MemoryHub
 from mosaik.transport.identity import write_key_file
+from tests.platforms import needs_posix
 from tests.waiting import until
 
 NODE = """
@@ -153,6 +154,7 @@ async def test_node_without_data_directory_gets_a_new_id_on_each_start() -> None
     assert len(peers) == 2
 
 
+@needs_posix("the text of EADDRINUSE")
 async def test_port_in_use_raises_bind_error_and_releases_resources(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"

@@ -20,6 +20,7 @@ from mosaik.cli.config import load_config, load_key_and_machine
 from mosaik.cli.output import format_error
 from mosaik.machines import KeyValue, Map
 from tests.cli.stores import make_store
+from tests.platforms import needs_posix
 
 
 def run(
@@ -59,6 +60,7 @@ def test_misspelled_command_suggests_nearest(capsys: pytest.CaptureFixture[str])
     assert "did you mean node?" in capsys.readouterr().err
 
 
+@needs_posix("file modes")
 def test_key_generate_writes_private_file_and_never_overwrites(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -164,6 +166,7 @@ def test_full_standard_output_is_reported_in_one_line(unbuffered: str) -> None:
         ("recover", "plan", "-o", "plan.json"),
     ],
 )
+@needs_posix("file modes")
 def test_permission_error_is_reported_in_one_line(
     command: tuple[str, ...],
     tmp_path: Path,
@@ -186,6 +189,7 @@ def test_permission_error_is_reported_in_one_line(
 
 
 @pytest.mark.root
+@needs_posix("file modes")
 def test_root_is_refused_on_another_users_store(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,7 @@ import pytest
 from mosaik.cli import main
 from mosaik.groups import GroupKey
 from mosaik.primitives.peer import SecretKey
+from tests.platforms import needs_posix
 
 Capsys = pytest.CaptureFixture[str]
 PEER = SecretKey.from_bytes(bytes(range(32))).peer.hex()
@@ -26,6 +27,7 @@ def run_cli(capsys: Capsys, *arguments: str, status: int = 0) -> str:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", ["eddsa", "es256", "es384", "es512", "hs256", "hs384", "hs512"])
+@needs_posix("file modes")
 def test_issued_ticket_can_be_inspected_and_verified(
     kind: str, tmp_path: Path, capsys: Capsys
 ) -> None:
@@ -79,6 +81,7 @@ def test_key_show_omits_secret(tmp_path: Path, capsys: Capsys) -> None:
     assert one["fingerprint"] == other["fingerprint"]
 
 
+@needs_posix("file modes")
 def test_world_readable_secret_key_is_refused(tmp_path: Path, capsys: Capsys) -> None:
     signing = tmp_path / "signing"
     run_cli(capsys, "key", "generate", str(signing), "--kind", "hs256")

@@ -135,7 +135,7 @@ def test_invalid_setting_in_file_is_refused_with_its_location(
             "many",
             "MOSAIK_CONSENSUS__MAX_VOTERS: [consensus] max_voters",
         ),
-        ("MOSAIK_CONFIG", "/nowhere/mosaik.toml", "/nowhere/mosaik.toml cannot be read"),
+        ("MOSAIK_CONFIG", "/nowhere/mosaik.toml", f"{Path('/nowhere/mosaik.toml')} cannot be read"),
     ],
 )
 def test_invalid_variable_is_refused_with_its_name(variable: str, value: str, message: str) -> None:
@@ -154,7 +154,7 @@ def test_every_consensus_parameter_can_be_set() -> None:
 def test_list_of_paths_in_file_is_relative_to_the_file(path: Path) -> None:
     path.write_text('[group]\nissuer_keys = ["a.pub", "/etc/b.pub"]\nticket_file = "node.ticket"')
     group = Config.load(path, environ={}).group
-    assert group.issuer_keys == (str(path.parent / "a.pub"), "/etc/b.pub")
+    assert group.issuer_keys == (str(path.parent / "a.pub"), str(Path(path.anchor, "etc/b.pub")))
     assert group.ticket_file == str(path.parent / "node.ticket")
     group = Config.load(path, environ={"MOSAIK_GROUP__ISSUER_KEYS": "a.pub, b.pub"}).group
     assert group.issuer_keys == ("a.pub", "b.pub")

@@ -13,6 +13,7 @@ import pytest
 from mosaik.errors import ConfigError
 from mosaik.groups import GroupKey
 from mosaik.primitives.ids import PeerId
+from tests.platforms import needs_posix
 
 
 def test_reveal_and_from_secret_are_inverse() -> None:
@@ -64,6 +65,7 @@ def test_from_validator_depends_only_on_signature() -> None:
     assert GroupKey.from_validator(Validator()) != GroupKey.from_validator(Other())
 
 
+@needs_posix("file modes")
 def test_from_file_refuses_shared_or_malformed_file(tmp_path: Path) -> None:
     key = GroupKey.generate()
     path = tmp_path / "group.key"

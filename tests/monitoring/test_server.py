@@ -25,6 +25,7 @@ from mosaik.monitoring import server
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
 from tests.monitoring.endpoint import get_until, http_client, join, served_node
+from tests.platforms import needs_posix
 from tests.waiting import until
 
 REQUEST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -48,6 +49,7 @@ def read_until_closed(client: socket.socket) -> bytes:
     return received
 
 
+@needs_posix("the text of EADDRINUSE")
 async def test_busy_port_raises_bind_error_and_releases_the_data_directory(tmp_path: Path) -> None:
     async with served_node() as (first, _):
         with pytest.raises(NetworkError, match=r"already in use.* or \[monitoring\] listen"):

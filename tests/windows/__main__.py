@@ -19,7 +19,7 @@ def main(arguments: list[str]) -> int:
     with running_wine():
         if arguments:
             return run_python(*pytest, *arguments)
-        portable = run_python(*pytest, *WORKERS, "3", "@tests/windows/portable.txt")
+        portable = run_python(*pytest, *WORKERS, "2", "@tests/windows/portable.txt")
         mixed = subprocess.call(
             [sys.executable, *pytest, "-s", "tests/windows/with_wine.py"], cwd=ROOT
         )

@@ -73,7 +73,7 @@ def run_python(*arguments: str) -> int:
 def running_wine() -> Generator[None]:
     """Start Wine, and install Python unless it is up to date. On exit, end the processes of this prefix."""
     Path(ENVIRONMENT["WINEPREFIX"]).mkdir(parents=True, exist_ok=True)
-    _control("wineserver", "--persistent")
+    _control("wineserver", "--persistent=300")
     try:
         _control("wine", "winecfg", "-v", "win10")
         sources = (ROOT / "pyproject.toml", ROOT / "constraints.txt", Path(__file__))

@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from mosaik._system.paths import to_url_path
 from mosaik.cli import main
 from mosaik.cli.output import format_fields, printable
 from mosaik.storage import open_storage
 from mosaik.storage.store.open import StoreLock
 from tests.admin.test_copy_and_backup import CLUSTER_ID, IDENTITY, ME
 from tests.cli.stores import lose_last_segment, make_store, run_json
+from tests.platforms import needs_posix
 from tests.storage.stores import place_of
 from tests.storage.support import PEER, identity
 
@@ -28,7 +30,7 @@ def test_inspect_reports_store_and_log_fields(backend: str, tmp_path: Path, caps
         log.prune_prefix(3)
         tail = log.last_id
     result = run_json(capsys, "log", "inspect", url)
-    assert result["url"] == f"{backend}://{place_of(backend, tmp_path)}"
+    assert result["url"] == f"{backend}://{to_url_path(place_of(backend, tmp_path))}"
     assert result["peer"] == PEER.hex()
     assert result["corruption"] == ""
     assert "power-safe" in result["capabilities"]
@@ -92,6 +94,7 @@ def test_inspect_reports_why_store_cannot_be_opened(tmp_path: Path, capsys: Caps
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
+@needs_posix("a path without a drive after the host")
 def test_output_never_contains_password(command: str, tmp_path: Path, capsys: Capsys) -> None:
     make_store("lmdb", tmp_path)
     (tmp_path / "lmdb" / "data.mdb").write_bytes(b"bad" * 5000)

@@ -28,9 +28,9 @@ SETTINGS = """
 name = "test"
 data_dir = "node"
 [storage]
-url = "{storage}"
+url = '{storage}'
 [group]
-key_file = "{key}"
+key_file = '{key}'
 machine = "mosaik.machines:Counter"
 [consensus]
 heartbeat_interval = {heartbeat}

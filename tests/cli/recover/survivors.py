@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from mosaik._system.paths import to_url_path
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
 from mosaik.primitives.membership import (
@@ -31,7 +32,7 @@ def replica(number: int) -> Replica:
 
 
 def url_of(directory: Path, number: int) -> str:
-    return f"sqlite://{directory}/{number}.db"
+    return f"sqlite://{to_url_path(directory)}/{number}.db"
 
 
 def survivor(

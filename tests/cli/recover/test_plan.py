@@ -39,6 +39,7 @@ from mosaik.storage.store.store import EngineStore
 from tests.cli.recover.survivors import CLUSTER_ID, contents, replica, survivor, url_of
 from tests.cli.stores import corrupt_entries, run_json
 from tests.consensus.transcript import Transcript
+from tests.platforms import needs_posix
 from tests.storage.support import entries, identity
 
 Capsys = pytest.CaptureFixture[str]
@@ -406,6 +407,7 @@ def redirect_urls(monkeypatch: pytest.MonkeyPatch, targets: Mapping[str, str]) -
         monkeypatch.setattr(module, "open_offline", elsewhere)
 
 
+@needs_posix("file modes")
 def test_plan_file_is_private_and_holds_no_password(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,6 +17,7 @@ from mosaik.storage.backends.sql.sqlite import SqliteEngine
 from mosaik.testing.faults import FAULTS_FILE, DiskFaults, read_faults, write_faults
 from mosaik.testing.faults import switched as wrapper
 from mosaik.testing.processes.node import NodeDisk
+from tests.platforms import needs_posix
 from tests.storage.support import PEER, entries, identity
 
 Open = Callable[[], GroupLog[Any]]
@@ -105,6 +106,7 @@ def test_fault_set_during_failing_sync_is_not_overwritten(
         append(opened())
 
 
+@needs_posix("file modes")
 def test_faults_can_be_set_before_node_starts(tmp_path: Path) -> None:
     disk = NodeDisk(tmp_path / "node-1")
     disk.heal()
