@@ -365,13 +365,13 @@ async def test_cluster_without_source_addresses_runs_but_refuses_partitions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unavailable(number: int) -> str:
-        return f"192.0.2.{number}"
+        return f"203.0.113.{number}"
 
     monkeypatch.setattr(proxy, "source_address", unavailable)
     monkeypatch.setattr("mosaik.testing.processes.cluster.source_address", unavailable)
     async with Cluster(tmp_path, nodes=2, instrumented=True) as cluster:
         leader = await cluster.leader()
-        with pytest.raises(ConfigError, match=r"192\.0\.2\.1, 192\.0\.2\.2; .*lo0 alias"):
+        with pytest.raises(ConfigError, match=r"113\.1, .*113\.2; .*lo0 alias"):
             cluster.partition([leader])
         with pytest.raises(ConfigError, match="lo0 alias"):
             cluster.client(beside=leader)
