@@ -1,10 +1,13 @@
 """The space that files take, and the errors of a full disk. `shutil.disk_usage` gives the free space."""
 
 import errno
+import os
 import sys
 from pathlib import Path
 from typing import Final
 
+#: True if a file must be as long as its memory map.
+MAPS_EXTEND_FILES: Final[bool] = os.name == "nt"
 #: ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL and ERROR_DISK_QUOTA_EXCEEDED.
 _WINDOWS_FULL: Final = (39, 112, 1295)
 

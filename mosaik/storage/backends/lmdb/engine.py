@@ -13,7 +13,7 @@ overwrite pages that only appear to be free.
 
 The memory map has a fixed size. When it is full, LMDB aborts the transaction without writing
 anything. The engine then doubles the map, up to ``max_map_size``, and retries. The file never
-shrinks. On Windows it is a sparse file as long as the map.
+shrinks. On Windows it is as long as the map, which therefore starts small.
 
 A sync that extends a file must also commit the file system's journal, which about doubles the cost
 of a small transaction. So the engine writes zeros ahead of the last page, and one sync in many
@@ -58,7 +58,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from mosaik._system.descriptors import close_on_exec
-from mosaik._system.disk_space import allocated_size, means_disk_full
+from mosaik._system.disk_space import MAPS_EXTEND_FILES, allocated_size, means_disk_full
 from mosaik._system.file_lock import EngineLock
 from mosaik._system.files import write_at
 from mosaik._system.syncs import rewrite_and_sync, sync_directory
@@ -114,7 +114,7 @@ class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         max_map_size: The size in bytes beyond which writes fail with `StorageFull`.
     """
 
-    map_size: Size = Size(1 << 28)
+    map_size: Size = Size(1 << 20 if MAPS_EXTEND_FILES else 1 << 28)
     max_map_size: Size = Size(1 << 40)
 
 

@@ -12,7 +12,7 @@ class LmdbLogStore(LogStore[C_contra]):
     Args:
         path: The directory. A relative path is resolved immediately, against the working directory.
         map_size: The initial size of the memory map, in bytes or as in ``"8GiB"``. It grows
-            automatically. The default is 256 MiB.
+            automatically. The default is 256 MiB, and 1 MiB on Windows.
         max_map_size: The size beyond which writes fail with `StorageFull`. The default is 1 TiB.
 
     Raises:
