@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from mosaik.storage import Capability, EnginePlugin, Layout, Location
-from mosaik_storage_file.engine import FileEngine, FileOptions
+from mosaik.storage import EnginePlugin, Layout, Location
+from mosaik_storage_file.engine import CAPABILITIES, FileEngine, FileOptions
 
 __all__ = ["FileEngine", "FileOptions", "plugin"]
 
@@ -21,6 +21,6 @@ plugin: Final = EnginePlugin(
     FileOptions,
     _connect,
     layout=Layout.FILE,
-    capabilities=frozenset(Capability),
+    capabilities=CAPABILITIES,
     suffix=".log",
 )

@@ -24,6 +24,7 @@ import errno
 import os
 import re
 import struct
+import sys
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -36,8 +37,13 @@ import msgspec
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch
 from mosaik.storage import Capability, Change, Description, Size
 
-__all__ = ["FileEngine", "FileOptions"]
+__all__ = ["CAPABILITIES", "FileEngine", "FileOptions"]
 
+_SYNC: Final = "fdatasync" if hasattr(os, "fdatasync") else "fsync"
+#: On macOS, a plain sync leaves the data in the drive's cache.
+CAPABILITIES: Final = frozenset(Capability).difference(
+    [Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE] if sys.platform == "darwin" else []
+)
 #: The first frame has this in place of the marker, and the file's marker as its body.
 _NAME: Final = b"mosaikf1"
 _FRAME: Final = struct.Struct(">8sIQQ")  # marker, checksum, sequence number, body length
@@ -106,7 +112,7 @@ class FileEngine:
     def sync(self) -> None:
         _sync_directory(self._path.parent)  # a process may have died between rename and sync
         self._write(os.pread(self._file, self._end - self._last, self._last), self._last)
-        os.fdatasync(self._file)
+        getattr(os, _SYNC)(self._file)
         with suppress(StorageFull):  # a full store can still be read
             self._append(_encode(()))
 
@@ -150,8 +156,8 @@ class FileEngine:
         return Description(
             url=self._url,
             engine="file 1",
-            capabilities=frozenset(Capability),
-            settings={"sync": "fdatasync"},
+            capabilities=CAPABILITIES,
+            settings={"sync": _SYNC},
         )
 
     def close(self) -> None:
@@ -183,7 +189,7 @@ class FileEngine:
             os.ftruncate(self._file, self._end)
             self._synced = True
             raise StorageFull("the disk is full", url=self._url) from error
-        os.fdatasync(self._file)
+        getattr(os, _SYNC)(self._file)
         self._synced = True
         return self._advance(body)
 
