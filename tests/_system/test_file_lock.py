@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import signal
 import subprocess
@@ -15,6 +14,7 @@ import pytest
 
 from mosaik._system import file_lock
 from mosaik._system.file_lock import FileLock, LockHeld
+from tests.platforms import needs_posix
 
 
 def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
@@ -37,6 +37,7 @@ def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
     FileLock(tmp_path / "lock").release()
 
 
+@needs_posix("fork")
 def test_lock_is_not_inherited_across_exec(tmp_path: Path) -> None:
     lock = FileLock(tmp_path / "lock")
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, close_fds=False) as child:
@@ -72,6 +73,7 @@ def _forked() -> int:
     return pid
 
 
+@needs_posix("fork")
 def test_lock_is_not_inherited_across_fork(tmp_path: Path) -> None:
     lock = FileLock(tmp_path / "lock")
     child = _forked()
@@ -83,19 +85,20 @@ def test_lock_is_not_inherited_across_fork(tmp_path: Path) -> None:
         os.waitpid(child, 0)
 
 
+@needs_posix("fork")
 def test_fork_waits_while_a_lock_is_being_acquired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the child would keep a descriptor that is not yet registered."""
     taken, go_on = threading.Event(), threading.Event()
-    real, locks = fcntl.flock, list[FileLock]()
+    real, locks = file_lock._lock_exclusively, list[FileLock]()
 
-    def slow(descriptor: int, operation: int) -> None:
-        real(descriptor, operation)
+    def slow(descriptor: int) -> None:
+        real(descriptor)
         taken.set()
         go_on.wait(10)
 
-    monkeypatch.setattr(fcntl, "flock", slow)
+    monkeypatch.setattr(file_lock, "_lock_exclusively", slow)
     taking = threading.Thread(target=lambda: locks.append(FileLock(tmp_path / "lock")))
     taking.start()
     taken.wait(10)
@@ -111,6 +114,7 @@ def test_fork_waits_while_a_lock_is_being_acquired(
         os.waitpid(child, 0)
 
 
+@needs_posix("fork")
 def test_child_keeps_the_lock_without_the_fork_hook(tmp_path: Path) -> None:
     """Planted bug: a lock that is not registered with the fork hook outlives its owner."""
     lock = FileLock(tmp_path / "lock")

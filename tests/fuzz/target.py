@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import resource
 import signal
+import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from tempfile import TemporaryFile
+from tempfile import NamedTemporaryFile, TemporaryFile
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import InternalError, MosaikError
@@ -82,14 +83,19 @@ def round_trip(codec: Codec[Any]) -> Callable[[bytes], None]:
 
 
 class MemoryFile:
-    """A private, anonymous in-memory file, for decoders that take a path."""
+    """A private file, for decoders that take a path. On Linux it is anonymous and in memory."""
 
     def __init__(self) -> None:
-        self._file = TemporaryFile(buffering=0, dir="/dev/shm")  # noqa: SIM115 - open to the end
+        if sys.platform == "linux":
+            self._file = TemporaryFile(buffering=0, dir="/dev/shm")  # noqa: SIM115 - open to the end
+            self._path = Path(f"/proc/self/fd/{self._file.fileno()}")
+        else:
+            self._file = NamedTemporaryFile(buffering=0)  # noqa: SIM115 - open to the end
+            self._path = Path(self._file.name)
 
     def with_content(self, data: bytes) -> Path:
         """Replace the file's content, and return its path."""
         self._file.truncate(0)
         self._file.seek(0)
         self._file.write(data)
-        return Path(f"/proc/self/fd/{self._file.fileno()}")
+        return self._path
