@@ -52,6 +52,20 @@ def refuse_missing(event: str, arguments: tuple[Any, ...]) -> None:
         raise AttributeError(arguments[1])
 
 
+def hide_from(name: str) -> None:
+    """Hide the missing directories from a function of `os` that raises no audit event."""
+    real = getattr(os, name)
+
+    def call(path: Any, *arguments: Any, **options: Any) -> Any:
+        is_missing = f"{path}/".startswith(MISSING_DIRECTORIES)
+        return real(f"/missing{path}" if is_missing else path, *arguments, **options)
+
+    setattr(os, name, call)
+    for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
+        if real in functions:
+            functions.add(call)
+
+
 def control(descriptor: int, command: int, argument: Any = 0) -> Any:
     """`fcntl.fcntl` with two commands of macOS."""
     if command == F_FULLFSYNC:
@@ -70,6 +84,8 @@ for module, names in MISSING.items():
         with suppress(AttributeError, ValueError):
             module.__all__.remove(name)
 del sys.modules["selectors"]  # It has chosen epoll.
+hide_from("stat")
+hide_from("access")
 sys.addaudithook(refuse_missing)
 vars(sys).update(__getattr__=platform_for_caller)
 del vars(sys)["platform"]
