@@ -14,6 +14,7 @@ import pytest
 
 from examples.demo import watchdog as module
 from examples.demo.watchdog import Activity, DemoStalled, Watchdog, activity_of
+from tests.platforms import needs_linux
 
 MAX_IDLE = 2
 
@@ -77,6 +78,7 @@ async def test_watchdog_names_the_step_when_all_nodes_are_idle(
         await watchdog.wait_for(asyncio.sleep(2 * MAX_IDLE))
 
 
+@needs_linux("/proc")
 def test_activity_of_this_process_is_its_cpu_time() -> None:
     before = sum(os.times()[:2])
     activity = activity_of(os.getpid())

@@ -16,6 +16,7 @@ from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.transport import TlsTransport, resolver
 from mosaik.transport.address import HostPort
 from tests.discovery.conftest import NETWORK, Attacker, Clock, Net
+from tests.platforms import needs_linux
 from tests.waiting import until
 
 GROUP = Digest("a group")
@@ -217,6 +218,7 @@ async def named(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NamedNodes]:
     await fixture.close()
 
 
+@needs_linux("127.0.0.2")
 async def test_nodes_find_each_other_through_shared_host_name(named: NamedNodes) -> None:
     named.answers = {"nodes": [1, 2, 3]}
     nodes = [await named.node(number, "nodes") for number in (1, 2, 3)]

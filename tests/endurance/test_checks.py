@@ -15,6 +15,7 @@ from tests.endurance import run, workload
 from tests.endurance.member import Listener, Tick, fail_on_unhandled_error
 from tests.endurance.usage import Usage, measure, trends
 from tests.endurance.workload import Mirror
+from tests.platforms import needs_linux
 
 
 @pytest.mark.parametrize(
@@ -31,6 +32,7 @@ def test_trends_find_a_small_leak_per_round_under_a_sawtooth(
     assert growing == ([resource] if resource else [])
 
 
+@needs_linux("/proc")
 def test_measure_counts_the_files_in_the_data_directory(tmp_path: Path) -> None:
     (tmp_path / "snapshots").mkdir()
     with (tmp_path / "snapshots" / "one").open("wb") as file:

@@ -36,7 +36,13 @@ _MACHINES: Final = (Counter(), KeyValue(), Map(str, int))
 def library_modules() -> list[ModuleType]:
     """Import and return the modules that may define a format."""
     names = (each.name for each in pkgutil.walk_packages(mosaik.__path__, "mosaik."))
-    left_out = ("mosaik.__main__", "mosaik.migrations", "mosaik.pytest_plugin", "mosaik.testing")
+    left_out = (
+        "mosaik.__main__",
+        "mosaik._system",
+        "mosaik.migrations",
+        "mosaik.pytest_plugin",
+        "mosaik.testing",
+    )
     return [import_module(name) for name in sorted(names) if not name.startswith(left_out)]
 
 

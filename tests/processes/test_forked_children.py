@@ -21,6 +21,7 @@ from mosaik._system.descriptors import new_socket, track_socket, tracking
 from mosaik.machines import Counter
 from mosaik.storage import SqliteLogStore, open_storage
 from mosaik.storage.adapter.plugin import open_instance
+from tests.platforms import needs_linux
 from tests.processes.support.forking import descriptors
 from tests.storage.store.test_fork_safety import run_forked
 from tests.storage.stores import ROOT, require
@@ -40,6 +41,7 @@ slow = pytest.mark.slow
         pytest.param("uvloop", "multiprocessing", "sqlite", marks=slow),
     ],
 )
+@needs_linux("/proc")
 def test_child_keeps_no_descriptor_and_runs_its_own_node(
     loop: str, how: str, backend: str, tmp_path: Path
 ) -> None:
@@ -61,6 +63,7 @@ def test_child_keeps_no_descriptor_and_runs_its_own_node(
     assert done.returncode == 0, done.stderr
 
 
+@needs_linux("/proc")
 def test_child_keeps_an_application_socket_that_reuses_a_number() -> None:
     with new_socket(socket.AF_INET) as closed:
         number = closed.fileno()

@@ -13,6 +13,7 @@ import pytest
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport import TlsTransport, resolver
 from mosaik.transport.address import HostPort
+from tests.platforms import needs_linux
 from tests.transport.echo import NETWORK, Node
 
 
@@ -40,6 +41,7 @@ def answer(*hosts: str) -> Callable[[HostPort], list[str]]:
     return lambda _: list(hosts)
 
 
+@needs_linux("127.0.0.2")
 async def test_dial_skips_unsuitable_nodes_of_a_name(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,6 +22,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.transport import CloseReason, Link, certificates, connection, tls
 from mosaik.transport.address import source_key
 from mosaik.transport.frames import DATA, HEADER, HELLO, close_frame
+from tests.platforms import needs_linux
 from tests.transport.echo import NETWORK, Node, client_context, close_code, hello
 from tests.waiting import until
 
@@ -82,6 +83,7 @@ async def test_half_open_connections_are_bounded(
     await asyncio.gather(*ends)
 
 
+@needs_linux("127.0.0.2")
 async def test_flood_does_not_evict_client_from_another_address(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from mosaik import ConsensusConfig, Consistency, Group, GroupKey, Network
+from mosaik._system.descriptors import _path_of
 from mosaik.errors import DialError
 from mosaik.machines import Counter
 from mosaik.transport.address import HostPort
@@ -28,6 +29,11 @@ KEY = GroupKey.from_secret("a key for the tests of forking")
 
 def descriptors(pid: int | str = "self") -> dict[int, str]:
     names: dict[int, str] = {}
+    if sys.platform == "darwin" and pid == "self":
+        for number in map(int, os.listdir("/dev/fd")):
+            with suppress(OSError):  # Only files have names there.
+                names[number] = _path_of(number)
+        return names
     for path in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(FileNotFoundError):
             names[int(path.name)] = os.readlink(path)

@@ -6,6 +6,7 @@ them.
 
 from __future__ import annotations
 
+import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -190,7 +191,8 @@ def test_model_comparison_catches_planted_bug(plant: Plant) -> None:
 def test_describe_reports_capabilities_and_settings(durable_backend: str, tmp_path: Path) -> None:
     with opened(durable_backend, tmp_path) as engine:
         description = engine.describe()
-    assert Capability.POWER_SAFE in description.capabilities
+    is_power_safe = (durable_backend, sys.platform) != ("rocksdb", "darwin")
+    assert (Capability.POWER_SAFE in description.capabilities) == is_power_safe
     assert description.settings
     assert any(character.isdigit() for character in description.engine), (
         "the engine's name includes its version"

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.storage import open_storage
+from tests.platforms import needs_linux
 from tests.storage.support import PEER, entries, identity
 
 #: The file, length and offset of the lock by which each engine concludes that it is alone.
@@ -30,6 +31,7 @@ def can_lock(backend: str, directory: Path) -> bool:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("opens", [1, 2])
+@needs_linux("locks on an open file description")
 def test_engine_lock_outlasts_copy_by_own_process(
     durable_backend: str, tmp_path: Path, opens: int
 ) -> None:

@@ -72,7 +72,7 @@ async def test_put_cancelled_while_opening_leaves_no_file_or_descriptor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loop, cancelled = asyncio.get_running_loop(), threading.Event()
-    open_for_owner, opened = file_module._open_for_owner, list[int]()
+    open_for_owner, opened = file_module.open_movable, list[int]()
 
     def cancel_and_open(*arguments: Any) -> int:
         loop.call_soon_threadsafe(put.cancel)
@@ -81,7 +81,7 @@ async def test_put_cancelled_while_opening_leaves_no_file_or_descriptor(
         opened.append(open_for_owner(*arguments))
         return opened[0]
 
-    monkeypatch.setattr(file_module, "_open_for_owner", cancel_and_open)
+    monkeypatch.setattr(file_module, "open_movable", cancel_and_open)
     put = asyncio.create_task(FileSnapshotStore(tmp_path).put("a", stream(b"x")))
     with pytest.raises(asyncio.CancelledError):
         await put

@@ -24,6 +24,7 @@ from mosaik.testing.storage.errors import NotVerifiable
 from mosaik.testing.storage.harness import strace
 from mosaik.testing.storage.harness.strace import require_strace
 from mosaik.testing.storage.worker.client import _servers, start_worker
+from tests.platforms import needs_linux
 from tests.testing.storage.framework_rules import FRAMEWORK_RULES
 
 MUTANTS = Path(__file__).parent / "mutants"
@@ -322,6 +323,7 @@ def test_kill_safety_is_verified_without_strace() -> None:
 
 
 @pytest.mark.usefixtures("no_strace")
+@needs_linux("the power rules")
 def test_power_rules_are_not_verified_without_strace() -> None:
     power = [rule for rule in rules(Guarantee.POWER_SAFE) if rule.id.startswith("POWER")]
     assert len(power) >= 4
