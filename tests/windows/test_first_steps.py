@@ -57,7 +57,7 @@ def test_demo_loses_nothing() -> None:
 
 
 def test_storage_check_runs_some_rules_and_says_once_what_needs_linux(tmp_path: Path) -> None:
-    rules = ["--only=LOG-01", "--only=KILL", "--only=POWER"]
+    rules = ["--only=LOG-13", "--only=KILL", "--only=POWER"]
     output = python(tmp_path, "-m", "mosaik", "storage", "check", "sqlite", *rules, status=3)
     assert "1 passed" in output
     assert output.count("needs Linux") == 1

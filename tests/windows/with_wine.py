@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.client import Operator
+from mosaik.client.operator import Operator
 from mosaik.machines import Counter
 from mosaik.testing import (
     AcknowledgedCommand,
