@@ -120,6 +120,8 @@ def _install_packages() -> None:
     pip = [sys.executable, "-m", "pip", "install", "--no-compile", f"--target={packages}"]
     _run(*pip, "--no-deps", "--no-build-isolation", "--editable", ROOT)
     (packages / "clone.pth").write_text(f"Z:{ROOT}\n")
+    # Wine 8.0 lacks this call, and shutil does without it.
+    (packages / "wine.pth").write_text("import _winapi; vars(_winapi).pop('CopyFile2', None)\n")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     (installed,) = distributions(path=[str(packages)])
     wanted = _for_windows([*(installed.requires or ()), *project["dependency-groups"]["portable"]])

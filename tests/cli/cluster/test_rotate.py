@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -32,7 +33,8 @@ def test_begin_undo_and_prune_edit_the_key_file(
 ) -> None:
     path, old = tmp_path / "group.key", GroupKey.generate()
     old.write_file(path)
-    path.chmod(0o400)
+    mode = 0o666 if sys.platform == "win32" else 0o400  # Windows replaces no read-only file.
+    path.chmod(mode)
     assert rotate("undo", path) == 1
     assert rotate("begin", path) == 0
     first = GroupKey.from_file(path)
@@ -44,7 +46,7 @@ def test_begin_undo_and_prune_edit_the_key_file(
     saved = tmp_path / f"group.key.{first.fingerprint.short}"
     assert rotate("prune", saved) == 0
     assert GroupKey.from_file(saved).keys == (first,)
-    assert path.stat().st_mode & 0o777 == 0o400
+    assert path.stat().st_mode & 0o777 == mode
     assert first.reveal()[:64] not in "".join(capsys.readouterr())
 
 

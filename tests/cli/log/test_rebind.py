@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from mosaik._system.paths import to_url_path
 from mosaik.cli import main
 from mosaik.errors import StorageMismatch
 from mosaik.groups import ConsensusConfig, GroupKey
@@ -190,7 +191,7 @@ def test_rebind_does_not_create_missing_store(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     require("sqlite")
-    url = f"sqlite://{tmp_path}/raft.db"
+    url = f"sqlite://{to_url_path(tmp_path)}/raft.db"
     node = StoppedNode(tmp_path, f"sqlite://{tmp_path}/rafd.db", at=url)
     assert node.rebind() == 1
     assert "there is no store" in capsys.readouterr().err

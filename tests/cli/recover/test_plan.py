@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import sqlite3
+import sys
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, closing
 from pathlib import Path
@@ -229,7 +230,8 @@ def test_unwritable_plan_leaves_no_file(
 ) -> None:
     url, file = survivor(tmp_path, 1), tmp_path / "plan.json"
     assert main(["recover", "plan", url, "-o", str(tmp_path / "no" / "plan.json")]) == 1
-    assert f"cannot create {tmp_path}/no/plan.json: No such file" in capsys.readouterr().err
+    reason = "" if sys.platform == "win32" else "No such file"
+    assert f"cannot create {tmp_path / 'no/plan.json'}: {reason}" in capsys.readouterr().err
 
     def halfway(path: Path, content: bytes) -> int:
         with path.open("wb") as half:
