@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
+from mosaik._system.prctl import IS_LINUX
 from mosaik.storage import GroupLog, Store
 from mosaik.testing.storage.backend import PEER, BackendUnderTest
 from mosaik.testing.storage.builders import make_identity
@@ -103,6 +104,8 @@ class RuleContext:
     @property
     def opens_on_tmpfs(self) -> bool:
         """True if this machine has space on tmpfs, and the backend works there."""
+        if not IS_LINUX:
+            return False
         if self.backend not in _opens_on_tmpfs:
             _opens_on_tmpfs[self.backend] = _has_free_space(_TMPFS) and self._can_open_under(_TMPFS)
         return _opens_on_tmpfs[self.backend]
