@@ -66,6 +66,7 @@ async def test_mixed_group_loses_nothing_through_ten_kills(tmp_path: Path) -> No
             await writer.kill()
         await assert_replicas_agree(cluster)
         await cluster.stop()
+        (windows.data_dir / "key").chmod(0o600)  # Wine maps its access control list to 0750.
         logs = await cluster.read_logs(Counter().command_type)
     counts = [each["count"] for each in writer.events]
     assert counts == list(range(1, len(counts) + 1))
