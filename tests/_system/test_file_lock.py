@@ -29,7 +29,7 @@ def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
     )
     with holder:
         assert holder.stdout is not None
-        assert holder.stdout.readline() == b"held\n"
+        assert holder.stdout.readline().strip() == b"held"
         with pytest.raises(LockHeld, match=f"process {holder.pid}"):
             FileLock(tmp_path / "lock")
         holder.kill()

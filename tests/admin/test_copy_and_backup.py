@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -186,7 +187,8 @@ async def test_backup_contains_header_and_all_entries(source: Store, tmp_path: P
     log = bootstrapped(source)
     path = tmp_path / "log.backup"
     header = await make_backup(source, path)
-    assert path.stat().st_mode & 0o777 == 0o600
+    if sys.platform != "win32":
+        assert path.stat().st_mode & 0o777 == 0o600
     found = check_backup(path)
     assert found.header == HEADER
     assert found.logs == (header,)

@@ -119,7 +119,10 @@ async def test_failed_migration_is_reported_and_runs_once_per_call(
     await leader.group.execute(Bell.ring("a"))
     await leader.group.transfer_leadership()
     assert await leader.group.upgrade() == 2
-    assert not (await leader.group.inspect()).problems
+    assert "migration_failed" not in codes(await leader.group.inspect())
+    async with asyncio.timeout(20):  # The health of the others arrives with their next message.
+        while (await leader.group.inspect()).problems:
+            await asyncio.sleep(0.01)
 
 
 @pytest.mark.slow

@@ -60,7 +60,7 @@ async def test_read_never_yields_a_corrupt_chunk(archive: SnapshotArchive, tmp_p
     ref = await write(archive)
     path = tmp_path / ref.name
     path.write_bytes(path.read_bytes().replace(b"first", b"fir5t"))
-    with pytest.raises(InvalidSnapshot, match=f"{ref.name} is corrupt.*{tmp_path}"):
+    with pytest.raises(InvalidSnapshot, match=f"{ref.name} is corrupt.*{tmp_path.as_uri()}"):
         await anext(archive.read(ref))
 
 

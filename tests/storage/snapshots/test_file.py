@@ -85,7 +85,7 @@ async def test_put_cancelled_while_opening_leaves_no_file_or_descriptor(
     put = asyncio.create_task(FileSnapshotStore(tmp_path).put("a", stream(b"x")))
     with pytest.raises(asyncio.CancelledError):
         await put
-    with pytest.raises(OSError, match="Bad file descriptor"):
+    with pytest.raises(OSError, match=r"Bad file descriptor|WinError 6"):
         os.fstat(opened[0])
     assert list(tmp_path.iterdir()) == []
 

@@ -13,7 +13,7 @@ from mosaik.storage.snapshots import open_snapshot_store
 
 def test_opening_a_store_creates_nothing(tmp_path: Path) -> None:
     for url in (None, "file", f"file://{tmp_path}/snapshots"):
-        assert open_snapshot_store(url, data_dir=tmp_path).url == f"file://{tmp_path}/snapshots"
+        assert open_snapshot_store(url, data_dir=tmp_path).url == f"{tmp_path.as_uri()}/snapshots"
     assert not open_snapshot_store("memory://", data_dir=None).durable
     assert list(tmp_path.iterdir()) == []
 

@@ -44,7 +44,8 @@ class BuiltIn(StorageConformance):
 
 def _lacks_strace_or_files(reason: str) -> bool:
     return any(
-        text in reason for text in ("strace", "processes cannot be traced", "no local files")
+        text in reason
+        for text in ("strace", "processes cannot be traced", "no local files", "needs Linux")
     )
 
 
