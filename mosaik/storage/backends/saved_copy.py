@@ -98,9 +98,9 @@ class SavedDirectory(SavedCopy):
 def copy_synced(source: Path, target: Path, *, mode: int | None = None) -> None:
     """Copy a file and sync the copy's content, but not its directory entry."""
     shutil.copyfile(source, target)
-    if mode is not None:
-        target.chmod(mode)
     with target.open("r+b") as file:
+        if mode is not None:
+            target.chmod(mode)
         sync_file(file.fileno())
 
 

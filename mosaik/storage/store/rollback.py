@@ -114,7 +114,7 @@ def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path
         _archive_watermark(path, current)
     draft = path.with_name(f"{path.name}.draft")
     shutil.copyfile(newest_path, draft)
-    with draft.open("rb") as file:
+    with draft.open("r+b") as file:
         sync_file(file.fileno())
     draft.replace(path)
     sync_directory(path.parent)

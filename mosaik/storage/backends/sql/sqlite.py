@@ -148,10 +148,10 @@ class SqliteEngine:
         """Apply the settings that durability depends on, and verify them by reading them back."""
         run = self._cursor.execute
         run(f"PRAGMA page_size={_PAGE_SIZE}")  # affects only a new file
+        run("PRAGMA fullfsync=ON")  # affects only macOS, and covers checkpoints too
         run("PRAGMA locking_mode=EXCLUSIVE")
         mode = run("PRAGMA journal_mode=WAL").fetchone()[0]
         run("PRAGMA synchronous=FULL")
-        run("PRAGMA fullfsync=ON")  # affects only macOS, and covers checkpoints too
         run("PRAGMA wal_autocheckpoint=0")
         run(f"PRAGMA journal_size_limit={_WAL_LIMIT}")
         run("PRAGMA secure_delete=OFF")  # some distributions enable it by default
