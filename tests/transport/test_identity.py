@@ -14,6 +14,7 @@ import pytest
 from mosaik.errors import ConfigError
 from mosaik.primitives.peer import SecretKey
 from mosaik.transport.identity import DirectoryLock, Identity, read_key_file, write_key_file
+from tests.platforms import needs_posix
 
 HOLD = """
 import sys
@@ -35,6 +36,7 @@ def test_identity_persists_in_data_directory(tmp_path: Path) -> None:
     reopened.close()
 
 
+@needs_posix("file modes")
 def test_key_and_directory_are_private_despite_umask(tmp_path: Path) -> None:
     old = os.umask(0)
     try:
@@ -50,6 +52,7 @@ def test_key_and_directory_are_private_despite_umask(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660])
+@needs_posix("file modes")
 def test_key_readable_by_others_is_refused(tmp_path: Path, mode: int) -> None:
     Identity.in_directory(tmp_path).close()
     (tmp_path / "key").chmod(mode)
@@ -61,6 +64,7 @@ def test_key_readable_by_others_is_refused(tmp_path: Path, mode: int) -> None:
     Identity.in_directory(tmp_path).close()  # the failed attempts released the lock
 
 
+@needs_posix("file modes")
 def test_key_owned_by_another_user_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

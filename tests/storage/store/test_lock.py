@@ -10,6 +10,7 @@ import pytest
 from mosaik.errors import StorageLocked, StorageUnavailable
 from mosaik.storage import open_storage
 from mosaik.storage.store.open import StoreLock
+from tests.platforms import needs_posix
 from tests.storage.support import PEER, Disk, entries, identity, open_disk
 
 
@@ -22,6 +23,7 @@ def test_lock_error_names_holding_process(tmp_path: Path) -> None:
     StoreLock(tmp_path / "lock").release()
 
 
+@needs_posix("fork")
 def test_forked_child_neither_holds_lock_nor_uses_store(tmp_path: Path) -> None:
     store = open_disk(Disk(), tmp_path)
     log = store.log(identity())
@@ -52,6 +54,7 @@ def test_forked_child_neither_holds_lock_nor_uses_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow_variants
+@needs_posix("fork")
 def test_forked_child_is_refused_by_lock_of_parent(durable_backend: str, tmp_path: Path) -> None:
     """The child must not share the store through the pool that it inherited."""
     store = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
@@ -77,5 +80,7 @@ def test_forked_child_is_refused_by_lock_of_parent(durable_backend: str, tmp_pat
 
 
 def test_lock_reports_file_that_cannot_be_opened(tmp_path: Path) -> None:
-    with pytest.raises(StorageUnavailable, match="No such file or directory"):
+    with pytest.raises(
+        StorageUnavailable, match=r"No such file or directory|not found|cannot find"
+    ):
         StoreLock(tmp_path / "nowhere" / "lock")

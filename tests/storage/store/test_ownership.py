@@ -118,7 +118,7 @@ def test_store_without_its_watermark_is_refused(disk: Disk, tmp_path: Path) -> N
 def test_watermark_of_another_store_is_refused(disk: Disk, tmp_path: Path) -> None:
     open_disk(disk, tmp_path / "a").close()
     open_disk(Disk(), tmp_path / "b").close()
-    (tmp_path / "b" / "mosaik.watermark").rename(tmp_path / "a" / "mosaik.watermark")
+    (tmp_path / "b" / "mosaik.watermark").replace(tmp_path / "a" / "mosaik.watermark")
     with pytest.raises(StorageMismatch, match="belongs to store") as caught:
         open_disk(disk, tmp_path / "a")
     assert caught.value.part == "store"
