@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
+from mosaik._system.prctl import IS_LINUX
 from mosaik._util.loops import run_together
 from mosaik.errors import MosaikError
 from mosaik.testing.processes.cluster import Cluster
@@ -19,8 +20,9 @@ from mosaik.testing.processes.node import ClusterNode
 
 T = TypeVar("T")
 
-#: Seconds without progress after which the demo fails. They cover several elections.
-MAX_IDLE: Final = 20
+#: Seconds without progress after which the demo fails. They cover several elections, and where the nodes'
+#: work cannot be seen, also a slow start.
+MAX_IDLE: Final = 20 if IS_LINUX else 120
 #: CPU seconds per second. A node that only sends heartbeats uses less.
 _IDLE_CPU: Final = 0.025
 #: The unit of the times in /proc, which is part of Linux's ABI.
