@@ -116,8 +116,6 @@ def _small_disk(directory: Path) -> Generator[None]:
     def run(*command: str) -> None:
         subprocess.run([*command, str(directory)], check=True, capture_output=True)
 
-    if not IS_LINUX:
-        raise NotApplicable("the kit needs Linux to mount a small disk")
     try:
         run("mount", "-t", "tmpfs", "-o", "size=48m,mode=700", "mosaik-kit")
     except (OSError, subprocess.CalledProcessError) as error:
@@ -136,6 +134,8 @@ def full_disk_can_be_pruned(context: RuleContext) -> None:
     directory = context.make_fast_directory("probe")
     with closing(context.backend.open(directory)):
         context.require_files(directory)
+    if not IS_LINUX:
+        raise NotApplicable("the kit needs Linux to mount a small disk")
     if not context.opens_on_tmpfs:
         raise NotApplicable("the store cannot be opened on tmpfs")
     directory = context.make_directory("disk")
