@@ -87,4 +87,4 @@ jobs:
       - run: python -m pip install --constraint constraints.txt --editable '.[all]' --group portable
       - run: python -m tests.run fast @${{ matrix.tests }}
       - if: runner.os == 'macOS'
-        run: make test
+        run: make test check-systems

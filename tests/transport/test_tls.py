@@ -29,7 +29,7 @@ from mosaik.transport import (
 )
 from mosaik.transport.contract import MAX_FIRST_FRAME
 from mosaik.transport.frames import DATA, HEADER, HELLO, Hello, close_frame
-from tests.platforms import needs_linux
+from tests.platforms import needs_linux, needs_posix
 from tests.transport.echo import NETWORK, SECRET, Node, client_context, hello
 from tests.waiting import leave_time, turns, until
 
@@ -58,6 +58,7 @@ async def test_transport_works_without_memfd_create(monkeypatch: pytest.MonkeyPa
     await server.close()
 
 
+@needs_posix("an event loop that reads into the given buffer")
 async def test_reading_a_small_frame_allocates_no_large_block(node: Node) -> None:
     client = TlsTransport(SecretKey.generate(), NETWORK)
     link = await client.dial(node.transport.addresses[0], "echo")
@@ -92,11 +93,11 @@ async def fixed_reply_server(context: ssl.SSLContext | None, answer: bytes) -> A
     server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context)
     yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     server.close()
-    await server.wait_closed()
     for writer, task in served.items():
         writer.transport.abort()
         if task is not None:
             await asyncio.wait([task])
+    await server.wait_closed()  # Since Python 3.12, this waits for the connections.
 
 
 def reply_of_another_protocol() -> bytes:

@@ -447,7 +447,7 @@ def test_rebind_to_another_machine_moves_the_entry(node: Path, tmp_path: Path) -
     add(node, "lmdb")
     KEY.write_file(tmp_path / "group.key")
     (tmp_path / "mosaik.toml").write_text(
-        f'[network]\nname = "test"\ndata_dir = "{node}"\n[storage]\nurl = "lmdb"\n[group]\n'
+        f'[network]\nname = "test"\ndata_dir = "{node.as_posix()}"\n[storage]\nurl = "lmdb"\n[group]\n'
         f'key_file = "group.key"\nmachine = "{__name__}:OtherCounter"\n'
     )
     assert main(["log", "rebind", "--config", str(tmp_path / "mosaik.toml")]) == 0
