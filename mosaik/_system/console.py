@@ -18,7 +18,7 @@ def use_utf8_output() -> None:
 def is_broken_pipe(error: OSError) -> bool:
     """Return True if a write failed because its reader is gone. Windows may report that as EINVAL."""
     if sys.platform == "win32" and error.errno == errno.EINVAL:
-        return error.filename is None and error.winerror is None
+        return error.filename is None and not error.winerror
     return isinstance(error, BrokenPipeError)
 
 

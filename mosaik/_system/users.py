@@ -7,7 +7,10 @@ from pathlib import Path
 
 
 def is_root() -> bool:
-    return sys.platform != "win32" and os.geteuid() == 0
+    if sys.platform == "win32":
+        return False
+    else:
+        return os.geteuid() == 0
 
 
 def user_name(user: int) -> str:

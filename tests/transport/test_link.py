@@ -266,7 +266,8 @@ async def test_start_fails_if_address_is_in_use(nodes: Nodes) -> None:
 
         second = TlsTransport(secret, Digest("n"), listen=first.addresses[0])
         with pytest.raises(
-            NetworkError, match=rf"{first.addresses[0]}: Address already in use.*port 0"
+            NetworkError,
+            match=rf"{first.addresses[0]}: (Address already in use|Only one usage|.*0x2740).*port 0",
         ):
             await second.start(ignore)
         await second.close()

@@ -171,7 +171,7 @@ async def test_unexpected_resolver_error_becomes_dial_error(
 
 async def test_listening_on_foreign_address_raises_bind_error() -> None:
     foreign = TlsTransport(SecretKey.generate(), NETWORK, listen="192.0.2.1:0")
-    with pytest.raises(NetworkError, match="Cannot assign requested address"):
+    with pytest.raises(NetworkError, match=r"cannot listen on .*(requested address|0x2741)"):
         await foreign.start(lambda link: None)
 
 
