@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from mosaik._system.files import open_movable
 from mosaik.errors import SnapshotUnavailable, StorageFull
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots import file as file_module
@@ -72,13 +73,13 @@ async def test_put_cancelled_while_opening_leaves_no_file_or_descriptor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loop, cancelled = asyncio.get_running_loop(), threading.Event()
-    open_for_owner, opened = file_module.open_movable, list[int]()
+    opened: list[int] = []
 
     def cancel_and_open(*arguments: Any) -> int:
         loop.call_soon_threadsafe(put.cancel)
         loop.call_soon_threadsafe(cancelled.set)
         cancelled.wait()
-        opened.append(open_for_owner(*arguments))
+        opened.append(open_movable(*arguments))
         return opened[0]
 
     monkeypatch.setattr(file_module, "open_movable", cancel_and_open)
