@@ -76,8 +76,9 @@ def control(descriptor: int, command: int, argument: Any = 0) -> Any:
     return real_control(descriptor, command, argument)
 
 
-real_control, real_fsync = fcntl.fcntl, os.fsync
-vars(fcntl).update(fcntl=control, F_GETPATH=F_GETPATH, F_FULLFSYNC=F_FULLFSYNC)
+real_control: Any = fcntl.fcntl
+real_fsync = os.fsync
+fcntl.__dict__.update(fcntl=control, F_GETPATH=F_GETPATH, F_FULLFSYNC=F_FULLFSYNC)
 for module, names in MISSING.items():
     for name in names.split():
         vars(module).pop(name, None)
@@ -87,5 +88,5 @@ del sys.modules["selectors"]  # It has chosen epoll.
 hide_from("stat")
 hide_from("access")
 sys.addaudithook(refuse_missing)
-vars(sys).update(__getattr__=platform_for_caller)
-del vars(sys)["platform"]
+sys.__dict__.update(__getattr__=platform_for_caller)
+del sys.__dict__["platform"]
