@@ -14,13 +14,14 @@ import pytest
 
 from mosaik._system import file_lock
 from mosaik._system.file_lock import FileLock, LockHeld
+from mosaik._system.processes import Signals, send_signal
 from tests.platforms import needs_posix
 
 
 def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
     code = (
-        "import sys; from pathlib import Path; from mosaik._system.file_lock import FileLock\n"
-        "lock = FileLock(Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"
+        "import os, sys; from pathlib import Path; from mosaik._system.file_lock import FileLock\n"
+        "lock = FileLock(Path(sys.argv[1])); print(os.getpid(), flush=True); sys.stdin.read()"
     )
     holder = subprocess.Popen(
         [sys.executable, "-c", code, str(tmp_path / "lock")],
@@ -29,10 +30,10 @@ def test_lock_is_released_when_its_process_dies(tmp_path: Path) -> None:
     )
     with holder:
         assert holder.stdout is not None
-        assert holder.stdout.readline().strip() == b"held"
-        with pytest.raises(LockHeld, match=f"process {holder.pid}"):
+        pid = int(holder.stdout.readline())  # On Windows, `holder` may be only a launcher.
+        with pytest.raises(LockHeld, match=f"process {pid}"):
             FileLock(tmp_path / "lock")
-        holder.kill()
+        send_signal(pid, Signals.SIGKILL)
         holder.wait()
     FileLock(tmp_path / "lock").release()
 
