@@ -79,7 +79,7 @@ def main(arguments: Sequence[str]) -> int:
         metavar="ROW",
         help="the rows of `versus-etcd`: %(choices)s",
     )
-    parser.add_argument("--turn-seconds", type=float, default=0.8, help="duration of a row's turns")
+    parser.add_argument("--turn-seconds", type=float, default=2.0, help="duration of a row's turns")
     parser.add_argument(
         "--postgres",
         default=os.environ.get("MOSAIK_TEST_POSTGRES_URL"),
