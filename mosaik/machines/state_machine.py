@@ -125,6 +125,7 @@ class Internals(NamedTuple):
             version. Members compare their digests only if it is equal.
         is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
         typed_results: The results that are encoded by their declared types.
+        isolates_queries: False if `query` runs no code of the application, and uses no context variable.
     """
 
     required_version: Callable[[Any], int]
@@ -141,6 +142,7 @@ class Internals(NamedTuple):
     state_layout: Callable[[], str] = str
     is_event_chunk: Callable[[bytes], bool] = lambda _: False
     typed_results: TypedResults = NO_TYPED_RESULTS
+    isolates_queries: bool = True
 
 
 @lru_cache(maxsize=256)

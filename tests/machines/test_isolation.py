@@ -4,10 +4,13 @@ import decimal
 from contextvars import ContextVar
 from decimal import Decimal
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from mosaik import CommandFailed, Consistency, Machine, command, query
+from mosaik.machines import KeyValue
+from mosaik.machines.key_value import Get
 from mosaik.testing import MachineHarness
 from tests.groups.runtime.snapshots.harness import running
 
@@ -67,3 +70,14 @@ async def test_join_warns_of_decimal_settings_that_commands_ignore(
     with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
         async with running(tmp_path, Shares()):
             assert "Shares ignores the rounding of decimal.getcontext()" in caplog.text
+
+
+async def test_query_of_key_value_subclass_is_isolated(tmp_path: Path) -> None:
+    class Precision(KeyValue):
+        def query(self, query: Any) -> int:
+            return decimal.getcontext().prec
+
+    async with running(tmp_path, Precision()) as group:
+        with decimal.localcontext(prec=2):
+            found: object = await group.query(Get("any"), Consistency.WEAK)
+        assert found == 28

@@ -138,6 +138,7 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             authorize=partial(authorize, store),
             apply_plain=store.apply_plain if type(self).apply is KeyValue.apply else None,
             typed_results=TypedResults(Item | Page | Outcome, are_exact),
+            isolates_queries=not are_exact,
         )
 
     @property

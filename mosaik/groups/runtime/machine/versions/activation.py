@@ -40,7 +40,7 @@ from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.leader.evaluator import Evaluator
 from mosaik.groups.runtime.port import CorePort, Reply
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.state_machine import StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
@@ -62,6 +62,7 @@ class VersionGate:
         self._codec = Codec[Any](machine.command_type)
         self._applier = applier
         self._code = applier.code
+        self._isolates_queries = internals_of(machine).isolates_queries
 
     @property
     def is_open(self) -> bool:
@@ -74,6 +75,8 @@ class VersionGate:
         if in_force < code.version and (refusal := code.refusal(query, in_force)) is not None:
             raise refusal
         try:
+            if not self._isolates_queries:
+                return self._machine.query(query)
             return self._applier.isolation.run(self._machine.query, query)
         except Rejected as rejection:
             raise detach(rejection) from None
