@@ -14,6 +14,7 @@ from typing import Final, Protocol, cast
 import pytest
 from pytest_asyncio import is_async_test
 
+from mosaik._system.limits import raise_open_files_limit
 from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import ConfigError
 from mosaik.testing.storage.errors import NotVerifiable
@@ -148,6 +149,11 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
             report.outcome = "failed"
             report.longrepr = f"strace is required: {reason}"
     return report
+
+
+def pytest_sessionstart() -> None:
+    if not IS_LINUX:
+        raise_open_files_limit()  # Some tests open more connections than a Mac allows by default.
 
 
 @pytest.fixture

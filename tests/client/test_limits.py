@@ -174,7 +174,7 @@ async def test_clients_cannot_use_the_last_file_descriptors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def limit(_: int) -> tuple[int, int]:
-        return 257, 257
+        return 2, 2
 
     async with member(Counter()) as node, node.client(Counter()):
         monkeypatch.setattr(resource, "getrlimit", limit)

@@ -1,12 +1,15 @@
 """Run a command in the imitation: ``python -m tests.macos make demo``."""
 
 import os
+import resource
 import subprocess
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+#: The default limit in a terminal on a Mac.
+OPEN_FILES: Final = 256
 #: Programs of Linux and GNU that a Mac does not have.
 MISSING: Final = frozenset(
     {"chrt", "fallocate", "findmnt", "flock", "ionice", "ip", "iptables", "losetup", "lsblk", "nft"}
@@ -29,6 +32,8 @@ def without_missing(directory: Path, substitute: Path) -> Path:
 def main() -> int:
     if sys.platform != "linux":
         sys.exit("the imitation of macOS needs Linux; on a Mac, run `make demo test`")
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, hard))
     with TemporaryDirectory() as scratch:
         path = [
             str(without_missing(Path(directory), Path(scratch, str(number))))

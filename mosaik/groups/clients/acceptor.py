@@ -52,7 +52,8 @@ _limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"))
 _HELLO_TIMEOUT: Final = 5.0
 #: The most links that may wait for that. At the limit, the oldest is closed.
 _MAX_HALF_OPEN: Final = 256
-#: File descriptors that clients may not use, because the stores and the bonds need them.
+#: File descriptors that clients may not use, because the stores and the bonds need them. At most
+#: half of the limit is reserved, since the default limit of macOS is no higher than this.
 _RESERVED_FILES: Final = 256
 #: The most operators that a node serves at once. They do not count as clients, so that a node that
 #: is full of clients can still be administered.
@@ -230,7 +231,7 @@ class ClientAcceptor:
         if count >= self._limits.max_clients:
             return f"it serves at most {self._limits.max_clients} clients ([clients] max_clients)"
         files = open_files_limit()
-        if count + _RESERVED_FILES >= files:
+        if count + min(_RESERVED_FILES, files // 2) >= files:
             return f"it serves {count} clients and may open only {files} files (ulimit -n)"
         return ""
 
