@@ -29,6 +29,7 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.storage.contract import Capability
+from mosaik.storage.guarantees import WITH_PLAIN_SYNC
 
 if TYPE_CHECKING:  # A store that ignores the commands writes a bare `Storage` and `Batch`.
     import typing_extensions
@@ -95,7 +96,8 @@ class Storage(Protocol[C_contra]):
     - ``path``: the store's file or directory. mosaik keeps its lock and watermark beside it. Without this
       attribute it keeps them in the node's data directory.
     - ``capabilities``: the set of `Capability` that a durable store declares. The default is all
-      but ``SYNC_FAILURE_SAFE``, which few engines provide.
+      but ``SYNC_FAILURE_SAFE``, which few engines provide. That one counts only on Linux, and
+      ``POWER_SAFE`` does not count on macOS.
     - ``api_version``: the version of the plugin interface that the class of an entry point was written
       for. The default is 1.
 
@@ -219,14 +221,14 @@ def require_storage(store: object) -> None:
 
 
 def capabilities_of(store: object) -> frozenset[Capability]:
-    """Return the capabilities that an instance or a class declares."""
+    """Return the capabilities that an instance or a class declares, as far as they hold on this system."""
     durable = getattr(store, "durable", None) is True
-    default = frozenset(Capability if durable else ()) - {Capability.SYNC_FAILURE_SAFE}
+    default = frozenset(WITH_PLAIN_SYNC if durable else ()) - {Capability.SYNC_FAILURE_SAFE}
     declared = getattr(store, "capabilities", default)
     if isinstance(declared, property):
         return default  # Only an instance has a value for a property.
     try:
-        capabilities = frozenset(map(Capability, declared))
+        capabilities = WITH_PLAIN_SYNC.intersection(map(Capability, declared))
     except (TypeError, ValueError):
         raise ConfigError(
             f"the capabilities of a Storage are a set of {', '.join(Capability)}, not {declared!r}"

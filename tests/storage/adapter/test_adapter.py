@@ -15,6 +15,8 @@ import pytest
 from msgspec.structs import replace
 
 from examples.journal import Journal
+from mosaik._system.paths import to_url_path
+from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -36,6 +38,7 @@ from mosaik.storage import (
     open_storage,
 )
 from mosaik.storage.adapter import engine as adapter
+from mosaik.storage.guarantees import WITH_PLAIN_SYNC
 from mosaik.testing.storage import BackendUnderTest, Rule, RuleOutcome, rules, run_rule
 from tests.storage.adapter.stores import DictStore, NeverSyncs
 from tests.storage.backends.example_plugin import ROOT
@@ -465,7 +468,7 @@ def test_instance_and_urls_open_the_same_store(tmp_path: Path) -> None:
     store = Journal(str(tmp_path / "journal"))
     with opened(store) as handle:
         described = handle.describe().url
-    assert described == f"python://{tmp_path}/journal?class=examples.journal:Journal"
+    assert described == f"python://{to_url_path(tmp_path)}/journal?class=examples.journal:Journal"
     for where in (store, described, f"journal://{tmp_path}/journal", "journal"):
         fill(where, 2, tmp_path)
     with closing(open_existing(described)) as handle:
@@ -475,7 +478,7 @@ def test_instance_and_urls_open_the_same_store(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("entry_points")
 def test_url_options_are_constructor_arguments(tmp_path: Path) -> None:
     with opened(f"configured://{tmp_path}/j?timeout=2.5"):
-        assert Configured.made[-1] == (f"{tmp_path}/j", 2.5, "")
+        assert Configured.made[-1] == (str(tmp_path / "j"), 2.5, "")
     with opened("configured://ann:secret@host/db?token=t") as store:
         assert Configured.made[-1] == ("configured://ann:secret@host/db", 1.0, "t")
         assert "secret" not in store.describe().url + store.key
@@ -486,7 +489,7 @@ def test_url_options_are_constructor_arguments(tmp_path: Path) -> None:
 def test_python_url_options_are_constructor_arguments(tmp_path: Path) -> None:
     url = f"python://{tmp_path}/j?class={__name__}:Configured&timeout=2.5"
     with opened(url), opened(url):
-        assert Configured.made[-1] == (f"{tmp_path}/j", 2.5, "")
+        assert Configured.made[-1] == (str(tmp_path / "j"), 2.5, "")
     with pytest.raises(ConfigError, match="did you mean timeout"):
         opened(url.replace("timeout=", "timout="))
 
@@ -494,7 +497,7 @@ def test_python_url_options_are_constructor_arguments(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("entry_points")
 def test_list_shows_the_declaration_of_a_class_or_its_problem() -> None:
     backends = {each.scheme: each for each in list_backends()}
-    assert set(backends["journal"].declares) == set(Capability)
+    assert set(backends["journal"].declares) == (set(Capability) if IS_LINUX else WITH_PLAIN_SYNC)
     assert "lacks the methods state(), close()" in backends["incomplete"].problem
 
 

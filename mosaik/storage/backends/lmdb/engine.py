@@ -64,9 +64,9 @@ from mosaik._system.files import write_at
 from mosaik._system.syncs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
-from mosaik.storage.backends.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
+from mosaik.storage.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size

@@ -45,7 +45,6 @@ from mosaik._system.file_lock import EngineLock
 from mosaik._system.forks import skip_native_exit_handlers
 from mosaik._system.fs import stat_if_exists
 from mosaik._system.limits import open_files_limit
-from mosaik._system.syncs import NEEDS_FULL_SYNC
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -55,7 +54,6 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
-from mosaik.storage.backends.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.backends.rocksdb.preflight import (
     ROCKSDB_REMEDY,
     SAVED_COPY_NAME,
@@ -68,6 +66,7 @@ from mosaik.storage.backends.rocksdb.preflight import (
 )
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
+from mosaik.storage.guarantees import WITH_PLAIN_SYNC
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size
@@ -75,7 +74,7 @@ from mosaik.storage.url import Size
 T = TypeVar("T")
 #: rocksdict's wheels for macOS are built without F_FULLFSYNC. A full sync after each commit would not
 #: suffice, because a background flush deletes a write-ahead log after a plain sync of its table file.
-_CAPABILITIES: Final = WITHOUT_SYNC if NEEDS_FULL_SYNC else WITH_SYNC
+_CAPABILITIES: Final = WITH_PLAIN_SYNC
 _CORRUPTION: Final = "Corruption: "
 _LOCKED: Final = (
     "IO error: lock ",

@@ -42,11 +42,11 @@ from mosaik._system.files import open_file
 from mosaik._system.syncs import NEEDS_FULL_SYNC, rewrite_and_sync, sync_directory
 from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
-from mosaik.storage.backends.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.backends.sql.appends import ROWS_PER_INSERT, appended_rows
 from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Layout, Location
+from mosaik.storage.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.plugin import EnginePlugin
 from mosaik.storage.store.open import unavailable
 

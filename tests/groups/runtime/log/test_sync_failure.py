@@ -34,6 +34,11 @@ from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.storage.support import PEER, entries, identity
 
 
+@pytest.fixture(autouse=True)
+def declared_as_on_linux(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mosaik.storage.protocol.WITH_PLAIN_SYNC", frozenset(Capability))
+
+
 class Holed:
     """A store with a write-ahead log: a power loss drops the batch of a failed sync and all later ones."""
 
