@@ -1,7 +1,8 @@
-"""Files that one process replaces while another reads them."""
+"""Files that are replaced while another thread or process, such as a virus scanner, reads them."""
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final, TypeVar
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED
@@ -20,3 +21,8 @@ def when_unused(access: Callable[[], T]) -> T:
         except PermissionError:
             time.sleep(_RETRY_DELAY)  # Nothing signals that a file was closed.
     return access()
+
+
+def rename_over(source: Path, target: Path) -> None:
+    """Like `Path.replace`, but wait for brief readers of either file."""
+    when_unused(lambda: source.replace(target))

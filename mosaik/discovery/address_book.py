@@ -18,6 +18,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from mosaik._system.sharing import rename_over
 from mosaik._util.loops import run_io
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
@@ -126,4 +127,4 @@ def _read(path: Path) -> bytes:
 def _write(path: Path, raw: bytes) -> None:
     draft = path.with_name(f"{path.name}.draft")
     draft.write_bytes(raw)
-    draft.replace(path)
+    rename_over(draft, path)

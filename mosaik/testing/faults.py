@@ -21,7 +21,7 @@ from typing import Annotated, Final
 import msgspec
 
 from mosaik._system.fs import make_directory
-from mosaik._system.sharing import when_unused
+from mosaik._system.sharing import rename_over, when_unused
 from mosaik.errors import ConfigError, StorageFull
 from mosaik.storage import Change, Description, Engine, StorageURL, Store, open_storage
 from mosaik.storage.plugin import Plugin
@@ -80,7 +80,7 @@ def read_failed_syncs(data_dir: Path) -> int:
 def _write_atomically(path: Path, content: bytes) -> None:
     temporary = path.with_suffix(f"{path.suffix}.draft")
     temporary.write_bytes(content)
-    when_unused(lambda: temporary.replace(path))
+    rename_over(temporary, path)
 
 
 class _SwitchedEngine:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory
 from mosaik._system.users import copy_owner
 from mosaik.cli.cluster.connection import Exit, with_operator
@@ -125,5 +126,5 @@ def _rewrite(path: Path, key: GroupKey) -> None:
     with suppress(PermissionError):
         copy_owner(original, draft)
         draft.chmod(stat.S_IMODE(original.st_mode))
-    draft.replace(path)
+    rename_over(draft, path)
     sync_directory(path.parent)

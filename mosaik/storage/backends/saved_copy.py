@@ -25,6 +25,7 @@ from collections.abc import Sequence
 from itertools import count
 from pathlib import Path
 
+from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
 
 
@@ -115,5 +116,5 @@ def _link_all(files: Sequence[Path], directory: Path) -> None:
 
 def rename_synced(source: Path, target: Path) -> None:
     """Rename a file or a directory durably."""
-    source.replace(target)
+    rename_over(source, target)
     sync_directory(target.parent)

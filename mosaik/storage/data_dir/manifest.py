@@ -19,6 +19,7 @@ import msgspec
 
 from mosaik._system.fs import make_directory
 from mosaik._system.paths import from_url_path, to_url_path
+from mosaik._system.sharing import rename_over, when_unused
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._system.users import copy_owner, is_root
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable, UnexpectedStore
@@ -124,7 +125,7 @@ class Manifest:
                     with suppress(PermissionError):
                         copy_owner(owner, file.fileno())
                 sync_file(file.fileno())
-            draft.replace(path)
+            rename_over(draft, path)
             sync_directory(self._directory)
 
     def restore(self, entry: ManifestEntry) -> list[Path]:
@@ -194,7 +195,7 @@ class Manifest:
     def _read(self, path: Path) -> ManifestEntry | None:
         with _translate_errors(path, "read"):
             try:
-                with path.open("rb") as file:
+                with when_unused(lambda: path.open("rb")) as file:
                     content = file.read(_MAX_SIZE)
             except FileNotFoundError:
                 return None

@@ -13,6 +13,7 @@ import aiofiles
 
 from mosaik._system.files import open_movable
 from mosaik._system.fs import make_directory
+from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._util.loops import io_executor, run_io, run_to_completion
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageFull
@@ -158,7 +159,7 @@ async def _sync(directory: Path, file: AsyncBufferedReader) -> None:
 
 
 def _publish(partial: Path, path: Path) -> None:
-    partial.replace(path)
+    rename_over(partial, path)
     sync_directory(path.parent)
 
 

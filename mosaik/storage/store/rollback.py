@@ -45,6 +45,7 @@ from pathlib import Path
 
 import msgspec
 
+from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik.errors import CorruptEntry, StorageError
 from mosaik.primitives.ids import short
@@ -116,7 +117,7 @@ def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path
     shutil.copyfile(newest_path, draft)
     with draft.open("r+b") as file:
         sync_file(file.fileno())
-    draft.replace(path)
+    rename_over(draft, path)
     sync_directory(path.parent)
 
 
@@ -128,7 +129,7 @@ def _archive_watermark(path: Path, header: Header) -> None:
     if archived is not None and archived.write_epoch >= header.write_epoch:
         path.unlink()
     else:
-        path.replace(archive)
+        rename_over(path, archive)
 
 
 def _refuse_rollback(

@@ -32,6 +32,7 @@ from shlex import quote
 from typing import Final
 
 from mosaik._system.fs import make_directory
+from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik.errors import MosaikError
 from mosaik.primitives.position import IndexRange
@@ -185,5 +186,5 @@ def _replace_file(path: Path, content: bytes) -> None:
         file.write(content)
         file.flush()
         sync_file(file.fileno())
-    draft.replace(path)
+    rename_over(draft, path)
     sync_directory(path.parent)

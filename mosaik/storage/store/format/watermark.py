@@ -30,6 +30,7 @@ from typing import Final, NamedTuple, Self
 from zlib import crc32
 
 from mosaik._system.files import OPEN_FILES_ARE_PINNED, open_file, read_at, write_at
+from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_data, sync_directory, sync_file
 from mosaik.errors import CorruptEntry, StorageFull, StorageMismatch, StorageUnavailable
 from mosaik.primitives.hard_state import LogId
@@ -151,7 +152,7 @@ class Watermark:
             if OPEN_FILES_ARE_PINNED:
                 os.close(descriptor)
                 descriptor = -1
-            temporary.replace(path)
+            rename_over(temporary, path)
             if OPEN_FILES_ARE_PINNED:
                 descriptor = open_file(path, os.O_RDWR)
             sync_directory(path.parent)
@@ -281,7 +282,7 @@ class Watermark:
             new.flush()
         if OPEN_FILES_ARE_PINNED:
             self.close()
-        draft.replace(self.path)
+        rename_over(draft, self.path)
         sync_directory(self.path.parent)
 
     def close(self) -> None:
