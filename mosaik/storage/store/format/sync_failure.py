@@ -34,7 +34,7 @@ from typing import Final
 from mosaik._system.fs import make_directory
 from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
-from mosaik.errors import MosaikError
+from mosaik.errors import MosaikError, StorageFull
 from mosaik.primitives.position import IndexRange
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Adapter, Engine
@@ -69,6 +69,10 @@ class SyncFailure:
         # A store that is not power-safe has promised nothing that the failure could break.
         at_stake = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE} & self._capabilities
         if at_stake != {Capability.POWER_SAFE}:
+            return
+        # Neither is a failed sync. But an adapter's write goes on in its thread, and may still fail.
+        is_harmless = isinstance(error, KeyboardInterrupt | StorageFull) and not _is_io_error(error)
+        if is_harmless and not isinstance(self._engine, Adapter):
             return
         _failed[self._key] = "" if self.is_untrusted or _is_io_error(error) else self._revision()
         with suppress(OSError):  # `load` tries again.

@@ -1,0 +1,76 @@
+"""The engines' rules for macOS and Windows, with the conditions of those systems planted."""
+
+import errno
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from mosaik.errors import StorageFull, StorageUnavailable
+from mosaik.storage import Capability, Change, open_storage
+from mosaik.storage.backends.lmdb.engine import LmdbEngine, LmdbOptions
+from mosaik.storage.backends.sql import sqlite
+from mosaik.storage.guarantees import WITHOUT_SYNC
+from tests.platforms import needs_posix
+from tests.storage.backends.engines import LOG
+from tests.storage.support import PEER
+
+
+@pytest.mark.parametrize(("build", "is_safe"), [("0a1b2c3d", True), ("0a1baapl", False)])
+def test_sqlite_on_macos_is_power_safe_unless_apple_built_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, build: str, *, is_safe: bool
+) -> None:
+    monkeypatch.setattr(sqlite, "NEEDS_FULL_SYNC", True)
+    with closing(sqlite.SqliteEngine(tmp_path / "log.db", "test")) as engine:
+        engine._driver.create_function("sqlite_source_id", 0, lambda: build)
+        assert (Capability.POWER_SAFE in engine.describe().capabilities) == is_safe
+
+
+@needs_posix("writing to a locked file")
+@pytest.mark.parametrize("wrote_meta_page", [False, True])
+def test_lmdb_reports_a_full_disk_only_if_the_commit_had_no_effect(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, wrote_meta_page: bool
+) -> None:
+    """When the sync of a meta page fails, the lock file keeps the id of the previous transaction."""
+    lmdb = pytest.importorskip("lmdb")
+    commit = LmdbEngine._commit
+
+    def fail(engine: LmdbEngine, changes: Sequence[Change]) -> None:
+        if wrote_meta_page:
+            with (tmp_path / "lock.mdb").open("r+b") as file:
+                before = file.read()
+                commit(engine, changes)
+                file.seek(0)
+                file.write(before)
+        error = lmdb.DiskError("no space")
+        error.code = errno.ENOSPC
+        raise error
+
+    with closing(LmdbEngine(tmp_path, LmdbOptions(), "test")) as engine:
+        monkeypatch.setattr(LmdbEngine, "_commit", fail)
+        with pytest.raises(lmdb.DiskError if wrote_meta_page else StorageFull):
+            engine._commit_growing([Change(log=LOG, meta=b"record")])
+
+
+@pytest.mark.parametrize(
+    ("error", "is_untrusted"),
+    [
+        (KeyboardInterrupt(), False),
+        (StorageFull("the disk is full"), False),
+        (StorageFull("IO error: No space left on device"), True),
+        (StorageUnavailable("unknown"), True),
+    ],
+)
+def test_store_stays_trusted_if_opening_is_interrupted_or_finds_no_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BaseException, *, is_untrusted: bool
+) -> None:
+    monkeypatch.setattr(sqlite, "WITH_SYNC", WITHOUT_SYNC | {Capability.POWER_SAFE})
+    open_storage("sqlite", peer=PEER, data_dir=tmp_path).close()
+    with monkeypatch.context() as patch:
+        patch.setattr(sqlite.SqliteEngine, "sync", Mock(side_effect=error))
+        with pytest.raises(type(error)):
+            open_storage("sqlite", peer=PEER, data_dir=tmp_path)
+    with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
+        assert store.shared.sync_failure.is_untrusted == is_untrusted
