@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any, Generic, TypeVar
+from urllib.parse import quote
 
 import pytest
 
+from mosaik._system.paths import to_url_path
 from mosaik.errors import ConfigError, StorageError, StorageLocked, StorageMismatch
 from mosaik.storage import (
     Batch,
@@ -55,11 +58,12 @@ def append(where: str | Storage[Any], count: int) -> int:
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("scheme", ["sqlite", "lmdb", "rocksdb"])
 def test_class_and_url_open_the_same_store(scheme: str, tmp_path: Path) -> None:
-    path = tmp_path / "a b?" / "raft"
+    name = "a b#" if sys.platform == "win32" else "a b?"
+    path = tmp_path / name / "raft"
     store = make(scheme, path)
     assert list(tmp_path.iterdir()) == []
     assert append(store, 2) == 2
-    assert append(f"{scheme}://{tmp_path}/a%20b%3F/raft", 2) == 4
+    assert append(f"{scheme}://{tmp_path}/{quote(name)}/raft", 2) == 4
     assert append(store, 2) == 6
 
 
@@ -143,7 +147,7 @@ def test_open_takes_the_lock_of_the_url(tmp_path: Path) -> None:
 def test_constructor_resolves_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     store = LmdbLogStore("raft")
-    assert store.url.text() == f"lmdb://{tmp_path}/raft"
+    assert store.url.text() == f"lmdb://{to_url_path(tmp_path)}/raft"
 
 
 @pytest.mark.parametrize(

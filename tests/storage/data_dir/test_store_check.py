@@ -14,6 +14,7 @@ import pytest
 
 from examples.journal import Journal
 from mosaik import GroupTerminated, Network
+from mosaik._system.paths import to_url_path
 from mosaik.admin.reset import plan_reset
 from mosaik.cli import main
 from mosaik.errors import ConfigError, StorageFull, StorageMismatch
@@ -25,6 +26,7 @@ from mosaik.storage import InMemoryLogStore, LmdbLogStore, open_storage
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
 from mosaik.storage.offline import open_offline
 from mosaik.transport.identity import KEY_NAME, read_key_file
+from tests.platforms import needs_posix
 from tests.storage.adapter.stores import AdaptedLmdb, DictStore
 from tests.storage.durability.restarts import KEY, OTHER_KEY, add, join, refusal, run_remedy
 from tests.storage.stores import require
@@ -86,6 +88,7 @@ def test_store_behind_a_link_is_accepted_and_a_dangling_link_refused(
     assert add(node, durable_backend) == 3
 
 
+@needs_posix("symbolic links")
 def test_sqlite_file_moved_without_its_wal_is_refused(node: Path, tmp_path: Path) -> None:
     add(node, "sqlite")
     (node / "sqlite.db").rename(tmp_path / "moved.db")
@@ -95,6 +98,7 @@ def test_sqlite_file_moved_without_its_wal_is_refused(node: Path, tmp_path: Path
         add(node, "sqlite")
 
 
+@needs_posix("symbolic links")
 def test_dangling_data_directory_is_refused(node: Path, tmp_path: Path) -> None:
     node.symlink_to(tmp_path / "unmounted")
     for data_dir in (node, node / "below"):
@@ -110,7 +114,7 @@ def test_moved_data_directory_and_moved_store_keep_working(node: Path, tmp_path:
     assert add(moved, "lmdb") == 2
     (moved / "lmdb").rename(tmp_path / "elsewhere")
     assert add(moved, f"lmdb://{tmp_path}/elsewhere") == 3
-    assert refusal(moved, "lmdb").expected == f"lmdb://{tmp_path}/elsewhere"
+    assert refusal(moved, "lmdb").expected == f"lmdb://{to_url_path(tmp_path)}/elsewhere"
 
 
 @pytest.mark.slow_variants
@@ -340,6 +344,7 @@ def test_copy_is_printed_only_for_a_class_that_is_constructed_from_its_path(node
     assert add(node, JournalInDirectory(node)) == 2
 
 
+@needs_posix("symbolic links")
 def test_dangling_link_is_refused_without_a_data_directory(tmp_path: Path) -> None:
     (tmp_path / "raft").symlink_to(tmp_path / "volume" / "raft")
 
@@ -361,7 +366,7 @@ def test_relative_path_in_another_working_directory_is_refused(
     monkeypatch.chdir(tmp_path)
     add(node, LmdbLogStore("raft"))
     monkeypatch.chdir(node)
-    assert refusal(node, LmdbLogStore("raft")).expected == f"lmdb://{tmp_path}/raft"
+    assert refusal(node, LmdbLogStore("raft")).expected == f"lmdb://{to_url_path(tmp_path)}/raft"
 
 
 @pytest.mark.slow
