@@ -77,7 +77,9 @@ class StorageChoice:
 
     def same_as(self, other: StorageChoice) -> bool:
         mine, theirs = self.storage, other.storage
-        return mine is theirs or (isinstance(mine, str | StorageURL) and mine == theirs)
+        if isinstance(mine, str) and isinstance(theirs, str):  # A path has several spellings.
+            return mine == theirs or StorageURL.parse(mine) == StorageURL.parse(theirs)
+        return mine is theirs or (isinstance(mine, StorageURL) and mine == theirs)
 
     def __repr__(self) -> str:
         if isinstance(self.storage, str | StorageURL):
