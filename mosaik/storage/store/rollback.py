@@ -200,9 +200,11 @@ def _compare(engine: Engine, fenced: Fenced, url: str, path: Path) -> None:
                     return
                 if fenced.last_write_epoch < header.write_epoch or is_incomplete:
                     raise _refuse_rollback(engine, watermark, path, url)
-                path.unlink()
-            else:
-                _archive_watermark(path, header)
+        # Windows neither deletes nor renames the file while it is open.
+        if store in {None, header.store}:
+            path.unlink()
+        else:
+            _archive_watermark(path, header)
     if store is not None:
         Watermark.create(path, Header(store)).close()
 

@@ -58,19 +58,21 @@ def test_unmounted_volume_is_refused_untouched_and_works_once_it_is_back(
     durable_backend: str, node: Path, tmp_path: Path
 ) -> None:
     volume, away = tmp_path / "volume", tmp_path / "away"
-    url = f"{durable_backend}://{volume}/raft"
+    url = f"{durable_backend}://{to_url_path(volume)}/raft"
     assert add(node, url) == 1
     volume.rename(away)
     volume.mkdir()
     error = refusal(node, url)
-    assert (error.expected, f"{volume}/raft does not exist" in error.found) == (url, True)
+    assert (error.expected, f"{volume / 'raft'} does not exist" in error.found) == (url, True)
     assert refusal(node, url, key=OTHER_KEY).expected == url, "a new group creates no store either"
     assert not [*volume.iterdir()]
+    volume.rmdir()
     away.replace(volume)
     assert add(node, url) == 2
 
 
 @pytest.mark.slow
+@needs_posix("symbolic links")
 def test_store_behind_a_link_is_accepted_and_a_dangling_link_refused(
     durable_backend: str, node: Path, tmp_path: Path
 ) -> None:

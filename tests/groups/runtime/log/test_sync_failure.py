@@ -242,7 +242,7 @@ async def test_sole_voter_stops_until_its_log_is_copied(world: World, tmp_path: 
         command = re.search(r"`mosaik log copy (.*?)`", str(caught.value))
         assert command is not None
         source = shlex.split(command[1])[0]
-        target = source.replace(str(store.path), str(tmp_path / "new"))
+        target = source.replace(store.path.as_posix(), (tmp_path / "new").as_posix())
         await asyncio.to_thread(copy_store, source, target, data_dir=node.data_dir)
         async with join(node, target, 1) as group:
             assert await increment(group) == 3  # The command of the failed write is in the log.
@@ -258,5 +258,5 @@ def test_copy_after_a_power_loss_keeps_the_vote(tmp_path: Path) -> None:
         voted = replace(log.hard_state, term=9, voted_for=Replica(PEER, bytes(16), 0))
         log.write(WriteBatch(hard_state=voted))
     store.lose_power()
-    target = source.replace(str(store.path), str(tmp_path / "new"))
+    target = source.replace(store.path.as_posix(), (tmp_path / "new").as_posix())
     assert [each.hard_state for each in copy_store(source, target).logs] == [voted]
