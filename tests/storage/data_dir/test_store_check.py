@@ -200,6 +200,8 @@ def test_copy_is_known_to_be_stale_before_the_node_closes(node: Path, tmp_path: 
             await group.execute(Counter.Increment(1))
 
     asyncio.run(run())
+    (tmp_path / "killed/key").unlink()  # On Windows, a copy is no longer private.
+    (tmp_path / "killed/key").hardlink_to(node / "key")
     assert "older copy" in refusal(tmp_path / "killed", f"lmdb://{tmp_path}/before").found
     assert "older copy" in refusal(node, f"lmdb://{tmp_path}/killed/lmdb").found, "of the same term"
 
