@@ -10,13 +10,14 @@ from mosaik._system.prctl import IS_LINUX
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 #: Bytes from which a block gets its own mapping, whose pages must all be faulted in. Messages, writes
 #: and the blocks of a snapshot stay below this, and so reuse their pages.
 _LARGE_BLOCK: Final = 4 * 1024 * 1024
 #: The free bytes that the end of a heap may keep for the next such buffers.
 _SPARE_BYTES: Final = 2 * _LARGE_BLOCK
 #: Seconds between calls of `malloc_trim`.
-_TRIM_INTERVAL: Final = 30.0
+_TRIM_INTERVAL: Final = 10.0
 
 
 def _find(name: str) -> Callable[..., int] | None:
@@ -28,11 +29,13 @@ def map_large_blocks() -> None:
 
     By default, glibc raises the threshold to the largest block that was freed, up to 32 MiB. Such
     blocks then fragment the heap, and each thread keeps twice that size, which `malloc_trim` leaves.
+    All threads share one heap, because it also leaves the spare bytes at the end of every other.
     """
     mallopt = _find("mallopt")
     if mallopt is not None and "MALLOC_MMAP_THRESHOLD_" not in os.environ:
         mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK)
         mallopt(_M_TRIM_THRESHOLD, _SPARE_BYTES)  # Imports may have raised both already.
+        mallopt(_M_ARENA_MAX, 1)
 
 
 async def trim_heap() -> None:

@@ -65,6 +65,19 @@ def work():
 
 print(ThreadPoolExecutor().submit(work).result())
 """
+_SPARE_OF_THREAD = """
+def work():
+    blocks, is_returned = allocate(6, 1 << 20)
+    blocks.clear()
+    return is_returned
+
+import ctypes
+trim = ctypes.CDLL(None).malloc_trim
+trim(0)
+is_returned = ThreadPoolExecutor().submit(work).result()
+trim(0)
+print(is_returned())
+"""
 
 
 def returns_memory(program: str) -> bool:
@@ -91,6 +104,11 @@ def test_pages_of_freed_messages_are_kept_for_the_next_ones() -> None:
 @pytest.mark.slow
 def test_free_pages_at_the_end_of_a_threads_heap_are_returned() -> None:
     assert returns_memory(_THREAD)
+
+
+@pytest.mark.slow
+def test_trim_returns_the_pages_that_a_thread_kept_for_its_next_messages() -> None:
+    assert returns_memory(_SPARE_OF_THREAD)
 
 
 @pytest.mark.slow

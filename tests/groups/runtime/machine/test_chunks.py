@@ -56,15 +56,14 @@ def random_key(rng: random.Random) -> str:
 
 def random_condition(rng: random.Random) -> Condition:
     key = random_key(rng)
-    return rng.choice(
-        [
-            Compare(key, "value", "!=", bytes(9)),
-            Compare(key, "revision", ">", 0),
-            Compare(key, "version", "<", 3),
-            Compare(key, "value", "!=", bytes(9), end="b"),
-            LeaseIsAlive(1),
-        ]
-    )
+    conditions: list[Condition] = [
+        Compare(key, "value", "!=", bytes(9)),
+        Compare(key, "revision", ">", 0),
+        Compare(key, "version", "<", 3),
+        Compare(key, "value", "!=", bytes(9), end="b"),
+        LeaseIsAlive(1),
+    ]
+    return rng.choice(conditions)
 
 
 def random_command(rng: random.Random) -> Any:
