@@ -116,6 +116,11 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
             raise ConfigError(f"a storage URL of {len(text)} characters; at most {_MAX_LENGTH}")
         if _SCHEME.fullmatch(text):
             return cls(scheme=text)
+        if starts_with_drive(text) and "://" not in text:
+            raise ConfigError(
+                f"{text} is a path, not a storage URL; put the backend before it, as in "
+                f"sqlite://{to_url_path(Path(text))}"
+            )
         name, colon, rest = text.partition("://")
         if not colon or not _SCHEME.fullmatch(name):
             # Do not quote text that may contain a password.

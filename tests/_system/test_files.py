@@ -55,3 +55,9 @@ def test_storage_url_accepts_each_spelling_of_a_local_path(tmp_path: Path) -> No
     assert url.text() == path.as_uri()
     assert StorageURL.parse(path.as_uri()) == url
     assert StorageURL.parse(f"file://{path}") == url
+
+
+@pytest.mark.skipif(sys.platform != "win32", reason="only Windows has drives")
+def test_storage_url_refuses_a_bare_path_and_suggests_its_url() -> None:
+    with pytest.raises(ConfigError, match=r"as in sqlite:///C:/data/log$"):
+        StorageURL.parse(r"C:\data\log")
