@@ -46,6 +46,7 @@ _LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys", "previous_encrypti
 #: A group's name is in lower case, so that a variable can spell it.
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
+_BACKSLASH_REMEDY: Final = "put a path with backslashes in single quotes, or use forward slashes"
 _Positive = Annotated[int, msgspec.Meta(ge=1)]
 
 
@@ -351,9 +352,14 @@ def _from_file(path: Path) -> Iterator[_Setting]:
     if len(text) > _MAX_FILE:
         raise ConfigError(f"the configuration {path} is longer than {_MAX_FILE} bytes")
     try:
-        document = tomllib.loads(text.decode())
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"the configuration {path} is not TOML: {error}") from error
+        document = tomllib.loads(text.decode("utf-8-sig"))  # Windows' tools add a byte order mark.
+    except UnicodeDecodeError as error:
+        raise ConfigError(
+            f"the configuration {path} is not TOML: {error}; save it as UTF-8"
+        ) from error
+    except tomllib.TOMLDecodeError as error:
+        hint = f"; {_BACKSLASH_REMEDY}" if b"\\" in text else ""
+        raise ConfigError(f"the configuration {path} is not TOML: {error}{hint}") from error
     except RecursionError as error:
         raise ConfigError(f"the configuration {path} is nested too deeply") from error
     for section, values in document.items():
@@ -370,8 +376,19 @@ def _from_table(path: Path, section: str, values: dict[str, Any]) -> Iterator[_S
             yield from _from_table(path, f"groups.{name}", cast("dict[str, Any]", value))
         else:
             is_path = (section.partition(".")[0], name) in _PATHS
+            if (is_path or name == "url") and _has_control_character(value):
+                raise ConfigError(
+                    f"{path}: [{section}] {name} has a control character; {_BACKSLASH_REMEDY}"
+                )
             resolved = _resolve_paths(path, value) if is_path else value
             yield _Setting(section, name, resolved, str(path))
+
+
+def _has_control_character(value: object) -> bool:
+    r"""Detect a path such as ``"data\raft"``, which is valid TOML but names another file."""
+    if isinstance(value, list):
+        return any(map(_has_control_character, cast("list[object]", value)))
+    return isinstance(value, str) and any(each < " " for each in value.rstrip("\n"))
 
 
 def _resolve_paths(path: Path, value: Any) -> Any:

@@ -34,6 +34,18 @@ def path(tmp_path: Path) -> Path:
     return path
 
 
+def test_file_with_byte_order_mark_is_read(path: Path) -> None:
+    path.write_text(FILE, encoding="utf-8-sig")
+    assert Config.load(path, environ={}).network.name == "from-file"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "cp1252"])
+def test_file_in_another_encoding_is_refused_with_the_remedy(path: Path, encoding: str) -> None:
+    path.write_text(f"# café{FILE}", encoding=encoding)
+    with pytest.raises(ConfigError, match="save it as UTF-8"):
+        Config.load(path, environ={})
+
+
 def test_config_has_defaults_without_any_source() -> None:
     assert Config.load(environ={}) == Config()
 
@@ -110,7 +122,11 @@ def test_variable_is_converted_to_the_type_of_the_setting() -> None:
             r"mosaik\.toml: \[consensus\] max_voters: Expected `int \| null`",
         ),
         ("url = 'x'", r"'url' is outside a section"),
-        ("[storage", r"is not TOML"),
+        ("[storage", r"is not TOML: [^;]*$"),
+        (r'network.data_dir = "C:\Users\ann"', r"is not TOML: .*single quotes"),
+        (r'network.data_dir = "data\node"', r"\[network\] data_dir has a control .*single quotes"),
+        (r'storage.url = "lmdb:///C:/data\raft"', r"\[storage\] url has a control"),
+        (r'group.issuer_keys = ["keys\first.pem"]', r"issuer_keys has a control"),
         pytest.param("[storage]\nurl = " + "[" * 5000, r"nested too deeply", id="deep"),
     ],
 )
