@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tomllib
@@ -73,9 +74,8 @@ def run_python(*arguments: str) -> int:
 def running_wine() -> Generator[None]:
     """Start Wine, and install Python unless it is up to date. On exit, end the processes of this prefix."""
     Path(ENVIRONMENT["WINEPREFIX"]).mkdir(parents=True, exist_ok=True)
-    _control("wineserver", "--persistent=300")
-    try:
-        _control("wine", "winecfg", "-v", "win10")
+    with _running_server():
+        _start("wine", "winecfg", "-v", "win10").wait()
         sources = (ROOT / "pyproject.toml", ROOT / "constraints.txt", Path(__file__))
         wanted = b"".join(path.read_bytes() for path in sources)
         stamp = _VENV / "installed-from"
@@ -85,14 +85,28 @@ def running_wine() -> Generator[None]:
             _install_packages()
             stamp.write_bytes(wanted)
         yield
+
+
+@contextmanager
+def _running_server() -> Generator[None]:
+    """Run Wine's server as a child. ``--kill`` finds it by a file lock, which it loses during the tests."""
+    _start("wineserver", "--kill").wait()  # An interrupted run may have left one.
+    server = _start("wineserver", "--foreground", "--persistent=300")
+    try:
+        # Signal 0 only probes. A program that finds no server would start its own.
+        while _start("wineserver", "-k0").wait():
+            if server.poll() is not None:
+                sys.exit(f"wineserver failed; see {HOME / 'wine.log'}")
+        yield
     finally:
-        _control("wineserver", "--kill")
+        server.send_signal(signal.SIGINT)
+        server.wait(timeout=60)
 
 
-def _control(*command: str) -> None:
-    """Run one of Wine's tools. The services that it starts would keep a pipe open."""
+def _start(*command: str) -> subprocess.Popen[bytes]:
+    """Start one of Wine's tools. The services that it starts would keep a pipe open."""
     with (HOME / "wine.log").open("a") as log:
-        subprocess.run(command, env=os.environ | ENVIRONMENT, stdout=log, stderr=log)
+        return subprocess.Popen(command, env=os.environ | ENVIRONMENT, stdout=log, stderr=log)
 
 
 def _run(*command: str | Path) -> None:
