@@ -42,9 +42,11 @@ def test_readme_program_counts_to_two(tmp_path: Path, backend: str) -> None:
     if backend == "rocksdb":
         pytest.importorskip("rocksdict")
     program = readme_block('with_log_storage("sqlite")').replace("sqlite", backend)
-    (tmp_path / "tally.py").write_text(program)
-    assert python(tmp_path, "tally.py") == "counted to 1"
-    assert python(tmp_path, "tally.py") == "counted to 2"
+    home = tmp_path / "René Roy"
+    home.mkdir()
+    (home / "tally.py").write_text(program)
+    assert python(home, "tally.py") == "counted to 1"
+    assert python(home, "tally.py") == "counted to 2"
 
 
 def test_readme_crash_test_passes_in_an_application(tmp_path: Path) -> None:

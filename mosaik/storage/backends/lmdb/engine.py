@@ -176,6 +176,7 @@ class LmdbEngine:
     def _connect(self, options: LmdbOptions) -> lmdb.Environment:
         environment: lmdb.Environment = self._lmdb.open(
             str(self._path),
+            create=False,  # it exists, and on Windows the driver's mkdir fails outside ASCII
             map_size=options.map_size,
             max_dbs=2,
             max_spare_txns=0,  # only a POSIX lock would protect an idle reader's slot
