@@ -13,6 +13,7 @@ from mosaik.storage import Capability, Change, open_storage
 from mosaik.storage.backends.lmdb.engine import LmdbEngine, LmdbOptions
 from mosaik.storage.backends.sql import sqlite
 from mosaik.storage.guarantees import WITHOUT_SYNC
+from mosaik.storage.store.format import sync_failure
 from tests.platforms import needs_posix
 from tests.storage.backends.engines import LOG
 from tests.storage.support import PEER
@@ -63,9 +64,16 @@ def test_lmdb_reports_a_full_disk_only_if_the_commit_had_no_effect(
         (StorageUnavailable("unknown"), True),
     ],
 )
-def test_store_stays_trusted_if_opening_is_interrupted_or_finds_no_space(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BaseException, *, is_untrusted: bool
+@pytest.mark.parametrize("is_linux", [False, True])
+def test_store_off_linux_stays_trusted_if_opening_is_interrupted_or_finds_no_space(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    error: BaseException,
+    *,
+    is_untrusted: bool,
+    is_linux: bool,
 ) -> None:
+    monkeypatch.setattr(sync_failure, "IS_LINUX", is_linux)
     monkeypatch.setattr(sqlite, "WITH_SYNC", WITHOUT_SYNC | {Capability.POWER_SAFE})
     open_storage("sqlite", peer=PEER, data_dir=tmp_path).close()
     with monkeypatch.context() as patch:
@@ -73,4 +81,4 @@ def test_store_stays_trusted_if_opening_is_interrupted_or_finds_no_space(
         with pytest.raises(type(error)):
             open_storage("sqlite", peer=PEER, data_dir=tmp_path)
     with open_storage("sqlite", peer=PEER, data_dir=tmp_path) as store:
-        assert store.shared.sync_failure.is_untrusted == is_untrusted
+        assert store.shared.sync_failure.is_untrusted == (is_untrusted or is_linux)

@@ -32,6 +32,7 @@ from shlex import quote
 from typing import Final
 
 from mosaik._system.fs import make_directory
+from mosaik._system.prctl import IS_LINUX
 from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik.errors import MosaikError, StorageFull
@@ -70,9 +71,10 @@ class SyncFailure:
         at_stake = {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE} & self._capabilities
         if at_stake != {Capability.POWER_SAFE}:
             return
-        # Neither is a failed sync. But an adapter's write goes on in its thread, and may still fail.
+        # Off Linux the built-in engines get here too, and a developer's Ctrl-C must not spoil their
+        # store. But an adapter's write goes on in its thread, and may still fail.
         is_harmless = isinstance(error, KeyboardInterrupt | StorageFull) and not _is_io_error(error)
-        if is_harmless and not isinstance(self._engine, Adapter):
+        if is_harmless and not IS_LINUX and not isinstance(self._engine, Adapter):
             return
         _failed[self._key] = "" if self.is_untrusted or _is_io_error(error) else self._revision()
         with suppress(OSError):  # `load` tries again.
