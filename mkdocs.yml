@@ -54,62 +54,75 @@ markdown_extensions:
       toc_depth: 3
 
 nav:
-  - Home: index.md
-  - Tutorial: tutorial.md
-  - How-to:
-      - Build:
-          - how-to/join-a-group.md
-          - how-to/run-many-groups.md
-          - how-to/write-a-state-machine.md
-          - how-to/implement-state-machine.md
-          - how-to/retry-commands.md
+  - Home:
+      - index.md
+      - Tutorial: tutorial.md
+      - explanation/guarantees.md
+      - faq.md
+      - glossary.md
+  - Choose a backend:
+      - how-to/choose-storage.md
+      - how-to/share-a-database.md
+      - reference/storage-backends.md
+  - Write a store:
+      - how-to/write-a-store.md
+      - how-to/write-an-async-store.md
+      - how-to/write-an-engine.md
+      - reference/storage-rules.md
+      - reference/storage-engines.md
+  - Test crash recovery:
+      - how-to/test-crash-recovery.md
+      - how-to/test-with-a-database-server.md
+      - how-to/check-linearizability.md
+  - Write a machine:
+      - how-to/write-a-state-machine.md
+      - how-to/join-a-group.md
+      - how-to/upgrade-an-application.md
+      - how-to/inspect-the-state.md
+      - reference/types.md
+      - explanation/machine-or-state-machine.md
+      - how-to/implement-state-machine.md
+  - Build:
+      - Clients:
           - how-to/use-a-client.md
-          - how-to/use-collections.md
+          - how-to/use-without-asyncio.md
+          - how-to/retry-commands.md
+      - Building blocks:
           - how-to/use-the-key-value-store.md
           - how-to/use-locks-and-elections.md
           - how-to/watch-changes.md
+          - how-to/use-collections.md
           - how-to/use-streams.md
-          - how-to/use-without-asyncio.md
+          - how-to/run-many-groups.md
+      - etcd's clients:
           - how-to/run-patroni.md
           - how-to/move-from-etcd.md
-          - how-to/choose-storage.md
-          - how-to/share-a-database.md
-          - how-to/issue-credentials.md
-          - how-to/require-tickets.md
-          - how-to/rotate-the-group-key.md
-      - Test:
-          - how-to/test-crash-recovery.md
-          - how-to/test-with-a-database-server.md
-          - how-to/check-linearizability.md
-      - Operate:
+  - Operate:
+      - Run:
           - how-to/deploy.md
           - how-to/runbook.md
           - how-to/administer-a-cluster.md
-          - how-to/inspect-the-state.md
           - how-to/operate-a-node.md
+          - how-to/change-timeouts.md
+          - how-to/upgrade-from-0.9.md
+      - Monitor:
           - how-to/monitor.md
           - how-to/use-the-dashboard.md
-          - how-to/upgrade-an-application.md
-          - how-to/upgrade-from-0.9.md
-          - how-to/change-timeouts.md
+      - Keep the data:
           - how-to/manage-snapshots.md
           - how-to/back-up-and-move.md
-          - how-to/encrypt-at-rest.md
           - how-to/repair-a-store.md
           - how-to/recover-from-quorum-loss.md
-      - Extend:
-          - how-to/write-a-store.md
-          - how-to/write-an-async-store.md
-          - how-to/write-an-engine.md
+      - Secure:
+          - how-to/issue-credentials.md
+          - how-to/require-tickets.md
+          - how-to/rotate-the-group-key.md
+          - how-to/encrypt-at-rest.md
   - Reference:
       - reference/groups.md
-      - reference/types.md
       - reference/configuration.md
       - reference/cli.md
       - reference/metrics.md
-      - reference/storage-backends.md
-      - reference/storage-rules.md
-      - reference/storage-engines.md
       - reference/store-format.md
       - reference/etcd.md
       - reference/network.md
@@ -136,8 +149,6 @@ nav:
           - reference/api/conformance.md
   - Explanation:
       - explanation/architecture.md
-      - explanation/guarantees.md
-      - explanation/machine-or-state-machine.md
       - explanation/effects.md
       - explanation/consensus.md
       - explanation/membership.md
@@ -148,5 +159,3 @@ nav:
       - explanation/storage-faults.md
       - explanation/network.md
       - explanation/testing.md
-  - Glossary: glossary.md
-  - FAQ: faq.md
