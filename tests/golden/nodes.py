@@ -38,6 +38,7 @@ from mosaik.machines.key_value import Acquire, GetLock, Put
 __all__ = [
     "VARIANTS",
     "Shop",
+    "check_history_limits",
     "check_node",
     "encryption_options",
     "record_node",
@@ -52,6 +53,9 @@ _ALONE: Final = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.05)
 _PRUNING: Final = SnapshotPolicy(keep=1)
 _CENTURY: Final = 100 * 365 * 86400
 _STAGES: Final = ("in the snapshot", "in the log")
+#: State of version 2 of `KeyValue`, in the snapshot and in the log.
+_HISTORY_EVENTS: Final = 12_345
+_HISTORY_BYTES: Final = 23 << 20
 
 
 @dataclass(frozen=True)
@@ -145,6 +149,8 @@ def _client(node: _Node, keys: Path) -> Client[Any, Any, Any]:
 async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
     """Create a node's data directory, and return the ids of its groups."""
     async with _running(keys, data_dir, variant) as node, _client(node, keys) as client:
+        await node.store.upgrade()
+        await KV(node.store).set_history(max_events=_HISTORY_EVENTS)
         for number, stage in enumerate(_STAGES):
             await client.execute(Put(f"ann/{stage}", b"value"), idempotency_key=stage)
             await KV(node.store).put(f"leased {stage}", b"", ttl=_CENTURY)
@@ -158,6 +164,7 @@ async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
             if stage == "in the snapshot":
                 for group in node.groups:
                     await group.snapshot()
+        await KV(node.store).set_history(max_bytes=_HISTORY_BYTES)
         return [group.id.hex() for group in node.groups]
 
 
@@ -178,6 +185,13 @@ def restore_node(variant: str) -> None:
     for group in Path("groups").read_text().split():
         command += ["--group", group]
     assert mosaik([*command, "--new-cluster", "--yes", *encryption_options(variant)]) == 0
+
+
+async def check_history_limits(keys: Path, data_dir: Path, variant: str) -> None:
+    """Start a node, and assert that it has the part of `record_node` that 0.9.0 could not write."""
+    async with _running(keys, data_dir, variant) as node:
+        usage = await KV(node.store).usage()
+        assert (usage.history_events, usage.history_bytes) == (_HISTORY_EVENTS, _HISTORY_BYTES)
 
 
 async def check_node(keys: Path, data_dir: Path, variant: str, *, is_new_cluster: bool) -> None:

@@ -14,7 +14,7 @@ from mosaik import EncryptionKey, GroupKey, GroupTerminated
 from mosaik.groups.credential import Credential
 from tests.golden import RECORDED, unpack
 from tests.golden.messages import codecs, library_modules, show
-from tests.golden.nodes import VARIANTS, check_node, restore_node
+from tests.golden.nodes import VARIANTS, check_history_limits, check_node, restore_node
 from tests.golden.record import LISTINGS
 
 
@@ -82,6 +82,12 @@ def test_recorded_node_starts_with_its_state(variant: str) -> None:
 def test_recorded_backup_restores_its_state(variant: str) -> None:
     restore_node(variant)
     asyncio.run(check_node(Path("keys"), Path("restored"), variant, is_new_cluster=True))
+
+
+@pytest.mark.usefixtures("unpacked")
+@pytest.mark.parametrize("unpacked", ["effects"], indirect=True)
+def test_recorded_key_value_store_keeps_the_state_of_version_2() -> None:
+    asyncio.run(check_history_limits(Path("keys"), Path("plain"), "plain"))
 
 
 @pytest.mark.usefixtures("unpacked")
