@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import signal
 import time
 from collections import Counter
@@ -36,6 +37,7 @@ from mosaik.consensus.parameters import Parameters
 from mosaik.machines.factory import create_machine
 from mosaik.streams import Gap
 from tests.endurance.machines import store
+from tests.endurance.usage import resident_memory
 
 __all__ = ["LEDGER", "Listener", "Tick", "fail_on_unhandled_error"]
 
@@ -112,6 +114,7 @@ async def _report_progress(
         heard = {producer: tick.sent_at for producer, tick in listener.newest.items()}
         report("progress", ledger=int(ledger.applied), heard=heard, counts=listener.counts)
         await asyncio.sleep(0.5)
+        report("memory", mib=resident_memory(os.getpid()))
 
 
 async def _rotate(

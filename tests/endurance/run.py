@@ -37,6 +37,8 @@ _ROTATION: Final = 1 / 2
 #: The range of a fault's duration in seconds: from below an election timeout to beyond a lock's TTL.
 _FAULT_SECONDS: Final = (0.2, 6.0)
 _ROUND_TIMEOUT: Final = 3 * TIMEOUT
+#: A member takes two per second, so these span a trim of its heap.
+_MEMORY_READINGS: Final = 24
 
 
 def make_cluster(directory: Path, storage: str) -> Cluster:
@@ -119,7 +121,7 @@ class Run:
             await asyncio.gather(self._workload.check_progress(), asyncio.sleep(1))
         await self._workload.check_window()
         await self._workload.check_ledger(self._counts["upgrades"])
-        usages = [measure(node.process.pid, node.data_dir) for node in self._cluster]
+        usages = list(map(_usage, self._cluster))
         if self._elapsed() > _END_OF_WARM_UP * self._seconds:
             for samples, usage in zip(self.samples.values(), usages, strict=True):
                 samples.append(usage)
@@ -212,6 +214,11 @@ class Run:
 
 async def _close(site: Site) -> None:
     await asyncio.gather(site.keys.close(), site.ledger.close())
+
+
+def _usage(node: ClusterNode) -> Usage:
+    readings = [each["mib"] for each in node.process.events if each["event"] == "memory"]
+    return measure(node.process.pid, node.data_dir, readings[-_MEMORY_READINGS:])
 
 
 def _progress(node: ClusterNode) -> ProcessEvent:

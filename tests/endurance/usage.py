@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-__all__ = ["Trend", "Usage", "measure", "trends"]
+__all__ = ["Trend", "Usage", "measure", "resident_memory", "trends"]
 
 _MIB: Final = 1024 * 1024
 
@@ -54,16 +54,25 @@ class Trend(NamedTuple):
         return self.late <= self.limit
 
 
-def measure(pid: int, data_dir: Path) -> Usage:
-    """Sample a running process and its data directory."""
+def resident_memory(pid: int) -> float:
+    """Return a process's memory in MiB."""
+    # The kernel may drop the pages of files at any time, which would hide a leak.
+    resident, of_files = map(int, Path(f"/proc/{pid}/statm").read_text().split()[1:3])
+    return (resident - of_files) * mmap.PAGESIZE / _MIB
+
+
+def measure(pid: int, data_dir: Path, recent_memory: Sequence[float] = ()) -> Usage:
+    """Sample a running process and its data directory.
+
+    Its memory is the lowest recent reading. With large values, a single one varies by 20 MiB with the
+    time since the heap was trimmed, which would both hide a leak and imitate one.
+    """
     process, disk = Path(f"/proc/{pid}"), 0
     for path in data_dir.rglob("*"):
         with suppress(FileNotFoundError):  # An old snapshot may just have been deleted.
             disk += path.stat().st_blocks * 512
-    # The kernel may drop the pages of files at any time, which would hide a leak.
-    resident, of_files = map(int, (process / "statm").read_text().split()[1:3])
-    memory = (resident - of_files) * mmap.PAGESIZE
-    return Usage(memory / _MIB, len(list((process / "fd").iterdir())), disk / _MIB)
+    memory = min([resident_memory(pid), *recent_memory])
+    return Usage(memory, len(list((process / "fd").iterdir())), disk / _MIB)
 
 
 def trends(samples: Mapping[str, Sequence[Usage]]) -> list[Trend]:
