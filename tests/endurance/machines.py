@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from mosaik import Machine, Rejected, command, query
 from mosaik.machines import KeyValue
 
-__all__ = ["Books", "Ledger", "LedgerV2", "store"]
+__all__ = ["BUILDS", "Books", "Ledger", "LedgerV2", "Receipt", "store"]
 
 
 def store() -> KeyValue:
@@ -15,8 +15,14 @@ def store() -> KeyValue:
     return KeyValue(history_events=4000)
 
 
+class Receipt(NamedTuple):
+    total: int
+    fee: int
+
+
 class Books(NamedTuple):
     total: int
+    fees: int
     armed: int
     fired: int
     fired_early: int
@@ -27,15 +33,20 @@ class Ledger(Machine, name="ledger"):
     """Counts what must happen exactly once."""
 
     total: int = 0
+    fees: int = 0
     armed: int = 0
     fired: int = 0
     fired_early: int = 0
     migrations: int = 0
 
     @command
-    def add(self) -> int:
+    def add(self) -> Receipt:
+        return self._book(fee=1)
+
+    def _book(self, fee: int) -> Receipt:
         self.total += 1
-        return self.total
+        self.fees += fee
+        return Receipt(self.total, fee)
 
     @command
     def refuse(self) -> None:
@@ -59,7 +70,9 @@ class Ledger(Machine, name="ledger"):
 
     @query
     def books(self) -> Books:
-        return Books(self.total, self.armed, self.fired, self.fired_early, self.migrations)
+        return Books(
+            self.total, self.fees, self.armed, self.fired, self.fired_early, self.migrations
+        )
 
 
 class LedgerV2(Ledger, version=2):
@@ -69,3 +82,21 @@ class LedgerV2(Ledger, version=2):
 
     def migrate(self, version: int) -> None:
         self.migrations += 1
+
+
+class FreeLedger(LedgerV2):
+    @command
+    def add(self) -> Receipt:
+        self.total += 1
+        return Receipt(self.total, 0)
+
+
+class CostlyLedger(LedgerV2):
+    @command
+    def add(self) -> Receipt:
+        return self._book(fee=1000)
+
+
+#: Other code for the same version, with the fee that it charges. A member that ran an earlier or another
+#: member's command with its own code would get a different sum.
+BUILDS: Final = ((CostlyLedger, 1000), (FreeLedger, 0))

@@ -16,13 +16,14 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Coroutine
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
-from mosaik import Group, GroupKey, Network
+from mosaik import Consistency, Group, GroupKey, Network
 from mosaik._system.heap import map_large_blocks
 from mosaik._system.processes import exit_with_parent
 from mosaik._util.loops import run_together
@@ -34,9 +35,10 @@ from mosaik.cli.node.run import (
 from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.config import Config
 from mosaik.consensus.parameters import Parameters
+from mosaik.errors import QueryOffline
 from mosaik.machines.factory import create_machine
 from mosaik.streams import Gap
-from tests.endurance.machines import store
+from tests.endurance.machines import Ledger, store
 from tests.endurance.usage import resident_memory
 
 __all__ = ["LEDGER", "Listener", "Tick", "fail_on_unhandled_error"]
@@ -111,8 +113,11 @@ async def _report_progress(
     ledger: Group[Any, Any, Any], listener: Listener, report: ReportEvent
 ) -> None:
     while True:
+        books: list[int] = []
+        with suppress(QueryOffline):
+            books += await ledger.query(Ledger.books(), Consistency.WEAK)
         heard = {producer: tick.sent_at for producer, tick in listener.newest.items()}
-        report("progress", ledger=int(ledger.applied), heard=heard, counts=listener.counts)
+        report("progress", books=books, heard=heard, counts=listener.counts)
         await asyncio.sleep(0.5)
         report("memory", mib=resident_memory(os.getpid()))
 

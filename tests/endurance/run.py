@@ -1,7 +1,8 @@
 """The rounds of the run: a fault under load, and then the checks.
 
 A restart would hide a leak, so the first member is never killed. The upgrade restarts it, and
-therefore happens during the warm-up, which is the first sixth of the run.
+therefore happens during the warm-up, which is the first sixth of the run. The later deployments pass it
+over, so it applies the commands of code that it does not have, and leads members that have other code.
 """
 
 from __future__ import annotations
@@ -12,14 +13,14 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import cycle
 from pathlib import Path
 from typing import Final
 
-from mosaik import GroupKey
-from mosaik.errors import WrongKey
+from mosaik import GroupKey, Operator
+from mosaik.errors import GroupError, WrongKey
 from mosaik.machines.key_value import Get
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import ProcessEvent
@@ -75,27 +76,32 @@ class Run:
         self._rng: Final = random.Random(seed)
         self._workload: Final = Workload(len(cluster.nodes), seed)
         self._counts: Final = self._workload.counts
-        self._faults: Final = cycle((self._kill, self._pause, self._partition))
+        self._builds: Final = cycle(machines.BUILDS)
+        self._key = cluster.key
 
     async def run(self) -> Counter[str]:
         """Run all rounds, and return what was done and checked."""
         cluster = self._cluster
         await cluster.wait_online(timeout=TIMEOUT)
         both = cluster.key.successor()
+        faults = (self._kill, self._pause, self._partition)
+        # A write-ahead log takes a few rounds to regain its size. More restarts would blur the trends.
+        with_deployments = cycle((self._deploy, *faults * 3))
         async with self._clients(cluster.key):
-            await self._rounds_until(_UPGRADE)
+            await self._rounds_until(_UPGRADE, cycle(faults))
             await self._round(self._upgrade)
-            await self._rounds_until(_ROTATION)
+            await self._rounds_until(_ROTATION, with_deployments)
             await self._round(lambda: self._replace_key(both))
         async with self._clients(both.keys[0]):
             await self._round(self._retire_key)
-            await self._rounds_until(1)
+            await self._rounds_until(1, with_deployments)
             await self._workload.check_window()
         # The others have lost their counts in restarts.
         return self._counts + Counter[str](_progress(cluster.nodes[0])["counts"])
 
     @asynccontextmanager
     async def _clients(self, key: GroupKey) -> AsyncGenerator[None]:
+        self._key = key
         self._workload.sites = [connect(self._cluster, node, key) for node in self._cluster]
         async with AsyncExitStack() as stack:
             for site in self._workload.sites:
@@ -106,9 +112,11 @@ class Run:
     def _elapsed(self) -> float:
         return time.monotonic() - self._started
 
-    async def _rounds_until(self, fraction: float) -> None:
+    async def _rounds_until(
+        self, fraction: float, faults: Iterator[Callable[[], Awaitable[str]]]
+    ) -> None:
         while self._elapsed() < fraction * self._seconds:
-            await self._round(next(self._faults))
+            await self._round(next(faults))
 
     async def _round(self, disturb: Callable[[], Awaitable[str]]) -> None:
         # A lock that is never granted has no timeout of its own.
@@ -120,7 +128,11 @@ class Run:
             await self._wait_for_recovery()
             await asyncio.gather(self._workload.check_progress(), asyncio.sleep(1))
         await self._workload.check_window()
-        await self._workload.check_ledger(self._counts["upgrades"])
+        books = await self._workload.check_ledger(self._counts["upgrades"])
+        await until(
+            lambda: all(_progress(node)["books"] == list(books) for node in self._cluster),
+            f"every member has {books}",
+        )
         usages = list(map(_usage, self._cluster))
         if self._elapsed() > _END_OF_WARM_UP * self._seconds:
             for samples, usage in zip(self.samples.values(), usages, strict=True):
@@ -182,11 +194,24 @@ class Run:
             end()
 
     async def _upgrade(self) -> str:
-        for node in self._cluster:
-            await node.deploy(f"{machines.__name__}:LedgerV2")
-            await node.wait_for_event("ledger online", timeout=TIMEOUT)
+        await _roll_out(machines.LedgerV2, self._cluster.nodes)
         self._counts["upgrades"] += 1
         return "upgraded the application"
+
+    async def _deploy(self) -> str:
+        """Change the body of a command without a new version, and see the new one run."""
+        cluster, nodes = self._cluster, self._cluster.nodes[1:]
+        build, fee = next(self._builds)
+        await _roll_out(build, nodes)
+        key = self._key.derive(member.LEDGER)
+        operator = Operator(cluster.network, bootstrap=cluster.addresses, key=key, timeout=TIMEOUT)
+        async with asyncio.timeout(TIMEOUT), operator:
+            # Only the leader's code runs, and the restarts tend to leave the first member in the lead.
+            while await self._workload.add(self._workload.sites[0]) != fee:
+                with suppress(GroupError):
+                    await operator.transfer_leadership(self._rng.choice(nodes).peer)
+        self._counts["deployments"] += 1
+        return f"deployed {build.__name__}"
 
     async def _replace_key(self, both: GroupKey) -> str:
         (path := self._cluster.directory / "group.key").unlink()
@@ -212,6 +237,12 @@ class Run:
         raise AssertionError("the old key still opens the group")
 
 
+async def _roll_out(build: type[machines.Ledger], nodes: tuple[ClusterNode, ...]) -> None:
+    for node in nodes:
+        await node.deploy(f"{machines.__name__}:{build.__name__}")
+        await node.wait_for_event("ledger online", timeout=TIMEOUT)
+
+
 async def _close(site: Site) -> None:
     await asyncio.gather(site.keys.close(), site.ledger.close())
 
@@ -225,5 +256,5 @@ def _progress(node: ClusterNode) -> ProcessEvent:
     """Return a member's latest report."""
     assert node.is_running, f"{node.name} exited on its own; see its log"
     reports = (each for each in reversed(node.process.events) if each["event"] == "progress")
-    none_yet: ProcessEvent = {"ledger": 0, "heard": {}}
+    none_yet: ProcessEvent = {"books": [], "heard": {}}
     return next(reports, none_yet)

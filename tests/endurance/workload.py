@@ -29,7 +29,7 @@ from mosaik.testing import Cluster, ClusterNode, Recorder
 from mosaik.testing.linearizability import assert_linearizable
 from mosaik.testing.processes.process import RequestFailed
 from mosaik.transport.tls import TlsTransport
-from tests.endurance.machines import Ledger, store
+from tests.endurance.machines import Books, Ledger, store
 from tests.endurance.member import LEDGER
 from tests.testing.linearizability.key_value_model import KeyValueModel
 
@@ -204,10 +204,17 @@ class Workload:
                 await recorder.execute(site.node, self._choose_command(key), client=site.node.name)
                 self.counts["writes through members"] += 1
 
+    async def add(self, site: Site) -> int:
+        """Add to the ledger, and return the fee that the leader's code has charged."""
+        receipt = (await site.ledger.execute(Ledger.add())).result
+        self._totals.append(receipt.total)
+        self.counts["fees"] += receipt.fee
+        return receipt.fee
+
     async def _book(self, site: Site) -> None:
         draw = self._rng.random()
         if draw < 0.7:
-            self._totals.append((await site.ledger.execute(Ledger.add())).result)
+            await self.add(site)
         elif draw < 0.9:
             await site.ledger.execute(Ledger.arm(self._rng.randrange(3)))
             self.counts["timers"] += 1
@@ -241,12 +248,11 @@ class Workload:
 
     async def fail_command(self) -> None:
         """Execute a command that changes the state and raises."""
-        ledger = self._rng.choice(self.sites).ledger
+        site = self._rng.choice(self.sites)
         with pytest.raises(CommandFailed, match="failed on purpose"):
-            await ledger.execute(Ledger.fail())
+            await site.ledger.execute(Ledger.fail())
         self.counts["failed commands"] += 1
-        applied = await ledger.execute(Ledger.add())
-        self._totals.append(applied.result)
+        await self.add(site)
 
     async def check_large_values(self) -> None:
         """Replace a few large values, and read them at every site."""
@@ -283,7 +289,7 @@ class Workload:
             seen = {value for key in _keys_of(window) for value in mirror.values.pop(key, ())}
             assert acknowledged <= seen, f"a watch missed the values {acknowledged - seen}"
 
-    async def check_ledger(self, migrations: int) -> None:
+    async def check_ledger(self, migrations: int) -> Books:
         """Check that each addition, timer and migration took effect once, and no failed command did."""
         ledger, before = self.sites[0].ledger, self.counts["additions"]
         total, timers = before + len(self._totals), self.counts["timers"]
@@ -295,7 +301,9 @@ class Workload:
                 books.migrations < migrations
             ):
                 await asyncio.sleep(0.1)
-        assert books == (total, timers, timers, 0, migrations), f"{books} after {self.counts}"
+        expected = Books(total, self.counts["fees"], timers, timers, 0, migrations)
+        assert books == expected, f"{books} after {self.counts}"
+        return expected
 
 
 async def _read_through(node: ClusterNode, recorder: Recorder, key: str) -> None:
