@@ -129,6 +129,7 @@ class FaultBudget:
             and node.disk.volatile == volatile_group
             and (contents := node.disk.contents) is not None
             and not (node.disk.corrupted_since_open or node.has_suspect_tail or node.terminated)
+            and not (node.disk.volatile and node.closing)  # It exits even if it cannot leave.
             and not node.disk.has_lost_snapshot
             and contents.last >= node.disk.last_before_rollback
         }
