@@ -14,6 +14,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines import Map
 from mosaik.storage import list_backends
 from mosaik.testing import Recorder, RequestFailed, assert_nothing_lost
+from tests.platforms import needs_linux
 from tests.processes.support import namespaces as hosts_module
 from tests.processes.support.hosts import hosted_cluster
 from tests.processes.support.namespaces import NetworkNamespaces
@@ -103,6 +104,7 @@ def test_too_few_hosts_and_missing_ip_command_are_reported(
         NetworkNamespaces(1).__enter__()
 
 
+@needs_linux("/proc")
 def test_cleanup_ignores_unrelated_namespaces(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,7 +5,6 @@ A server that merely listens on the default port may be in real use, so the test
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import os
 import random
@@ -27,6 +26,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
+from mosaik._system.prctl import IS_LINUX, PARENT_DEATH_SIGNAL, prctl
 from mosaik.testing.storage import BackendUnderTest
 
 __all__ = [
@@ -43,9 +43,6 @@ __all__ = [
 
 #: Larger than the longest statement that an entry needs.
 PACKET: Final = 64 << 20
-
-
-_PR_SET_PDEATHSIG: Final = 1
 
 
 class NoServer(Exception):
@@ -199,8 +196,8 @@ def _start_container(make: Callable[[], Any]) -> str:
 
 
 def _die_with_parent() -> None:
-    """Have the kernel kill the server if the test process dies; see prctl(2)."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    """On Linux, have the kernel kill the server if the test process dies; see prctl(2)."""
+    prctl(PARENT_DEATH_SIGNAL, signal.SIGKILL)
 
 
 def _drain(pipe: IO[bytes]) -> None:
@@ -272,7 +269,9 @@ class PrivateServer:
         """Send SIGKILL to the server and its child processes."""
         assert self._process is not None
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children")
-        pids = [self._process.pid, *map(int, children.read_text().split())]
+        pids = [self._process.pid]
+        if IS_LINUX:  # Elsewhere, the children exit when they notice.
+            pids += map(int, children.read_text().split())
         for pid in pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
