@@ -177,6 +177,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
                 f"class body as `{name}: TYPE = DEFAULT`. If it is a setting, assign an immutable "
                 "value in __init__"
             )
+        if not is_lost:
+            self._mosaik_runner.settings.expect(name, value)
         object.__setattr__(self, name, value)
 
     @property

@@ -7,7 +7,9 @@
 from __future__ import annotations
 
 import copy
+import functools
 import pickle
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final
@@ -243,7 +245,116 @@ def test_undeclared_attribute_is_an_error_unless_it_is_an_immutable_setting() ->
         Forgetful([])
 
 
+class Options(Machine, name="options", version=2):
+    limit: int = 1
+
+    @command
+    def force(self, limit: int) -> None:
+        object.__setattr__(self, "limit", limit)
+
+    @command
+    def update(self, values: dict[str, int]) -> None:
+        vars(self).update(values)
+
+    @query
+    def current(self) -> int:
+        return self.limit
+
+
+def test_assignment_through_object_setattr_reaches_the_rows() -> None:
+    options, restored = MachineHarness(Options), Options()
+    options.execute(Options.force(5))
+    restored.restore(options.machine.snapshot())
+    assert restored.limit == 5
+
+
+def test_command_that_assigns_state_through_the_instance_dict_fails() -> None:
+    options = MachineHarness(Options)
+    with pytest.raises(ConfigError, match=r"Options\.limit .* __dict__.*setattr"):
+        options.execute(Options.update({"limit": 5}))
+    assert options.query(Options.current()) == 1
+
+
+def test_migration_that_assigns_state_through_the_instance_dict_fails() -> None:
+    class Migrating(Options):
+        def migrate(self, version: int) -> None:
+            self.update({"limit": 5})
+
+    options = MachineHarness(Migrating, version=1)
+    with pytest.raises(ConfigError, match=r"\.limit .* __dict__"):
+        options.upgrade()
+
+
+def test_stray_entry_in_the_instance_dict_affects_no_query_or_command() -> None:
+    options = MachineHarness(Options)
+    vars(options.machine)["limit"] = 9
+    assert options.query(Options.current()) == 1
+    options.execute(Options.force(5))
+    assert options.query(Options.current()) == 5
+
+
+class Configured(Options):
+    def __init__(self) -> None:
+        self.retries = 3
+
+    @command
+    def update_and_reject(self, values: dict[str, int]) -> None:
+        self.update(values)
+        raise Rejected("no")
+
+    @command
+    def wait_for_new_setting(self) -> None:
+        with ThreadPoolExecutor() as application:
+            application.submit(setattr, self, "retries", 4).result()
+
+
+@pytest.mark.parametrize("name", ["retries", "unknown"])
+def test_command_that_assigns_an_undeclared_name_through_the_dict_fails(name: str) -> None:
+    options = MachineHarness(Configured)
+    before = dict(vars(options.machine))
+    with pytest.raises(ConfigError, match=rf"Configured\.{name} .* Declare it"):
+        options.execute(Configured.update({name: 5}))
+    assert vars(options.machine) == before
+
+
+def test_rejected_command_leaves_nothing_in_the_instance_dict() -> None:
+    options = MachineHarness(Configured)
+    before = dict(vars(options.machine))
+    with pytest.raises(Rejected):
+        options.execute(Configured.update_and_reject({"retries": 5, "unknown": 5}))
+    assert vars(options.machine) == before
+
+
+def test_setting_that_another_thread_assigns_during_a_command_stays() -> None:
+    options = MachineHarness(Configured)
+    options.execute(Configured.wait_for_new_setting())
+    assert options.machine.retries == 4
+
+
+def test_cached_property_of_a_mixin_is_refused() -> None:
+    class Mixin:
+        @functools.cached_property
+        def total(self) -> int:
+            return 0
+
+    with pytest.raises(ConfigError, match=r"Bad\.total caches"):
+        type("Bad", (Mixin, Options), {})
+
+
+def test_cached_static_method_is_accepted() -> None:
+    class Doubling(Options):
+        @staticmethod
+        @functools.cache
+        def double(number: int) -> int:
+            return 2 * number
+
+    assert Doubling().double(2) == 4
+
+
 BAD_BODIES: Final = {
+    "@functools.cached_property\ndef f(self): ...": r"Bad\.f caches.*plain property",
+    "@functools.cache\ndef f(self): ...": r"Bad\.f caches",
+    "@property\n@functools.lru_cache(1)\ndef f(self): ...": r"Bad\.f caches",
     "@command\ndef f(self, p: Path) -> None: ...": r"Bad\.f, argument 'p'.*Path cannot be encoded",
     "@command\ndef f(self) -> Path: ...": r"Bad\.f, result.*Path cannot be saved",
     "@command\ndef f(self, x: Missing) -> None: ...": r"Bad\.f.*Missing.*above the machine",

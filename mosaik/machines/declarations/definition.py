@@ -95,6 +95,17 @@ def declare_methods(cls: type, reserved: Collection[str]) -> None:
             )
 
 
+def _require_uncached(member: object, where: str) -> None:
+    """Refuse a member that `functools` caches. Applying or undoing a command cannot clear the cache."""
+    function = member.fget if isinstance(member, property) else member
+    if isinstance(function, cached_property) or hasattr(type(function), "cache_clear"):
+        raise ConfigError(
+            f"{where} caches its result, which would go stale when another member runs a command, "
+            "or a command is undone. Make it a plain property or method. If it does not depend on "
+            "the state, assign it in __init__ or make it a staticmethod"
+        )
+
+
 class Definition:
     """Everything that is derived from a machine's class and its type `arguments`.
 
@@ -114,6 +125,7 @@ class Definition:
         members = {name: each for base in reversed(bases) for name, each in vars(base).items()}
         names: dict[str, str] = {}
         for attribute, method in members.items():
+            _require_uncached(method, f"{self._name}.{attribute}")
             if not isinstance(method, Method):
                 continue
             if not hasattr(method, "call"):

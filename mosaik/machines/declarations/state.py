@@ -47,6 +47,10 @@ class StateDescriptor:
     def __get__(self, machine: Any, owner: type | None = None) -> Any:
         return self.default if machine is None else machine._mosaik_runner.get(self._name)
 
+    def __set__(self, machine: Any, value: Any) -> None:
+        # Without this method, an entry in the instance's `__dict__` would hide the rows.
+        machine._mosaik_runner.set(self._name, value)
+
 
 class Attribute:
     """One attribute of the declared state. `where` names it in errors.

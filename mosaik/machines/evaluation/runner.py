@@ -50,6 +50,7 @@ from mosaik.machines.evaluation.budget import Budget
 from mosaik.machines.evaluation.effects import Effects, Status, decode_effects, encode_effects
 from mosaik.machines.evaluation.parts import split_effects
 from mosaik.machines.evaluation.retirement import remove_retired, require_no_retired_timer
+from mosaik.machines.evaluation.settings import SettingsGuard
 from mosaik.machines.evaluation.transaction import Transaction, Workspace
 from mosaik.machines.events import EventHistory
 from mosaik.machines.rows.store import DEFINE, DROP, VALUE, Change, Rows
@@ -117,6 +118,7 @@ class Runner:
         self.rows = Rows()
         self.history: Final = EventHistory()
         self.current: Final = _Current()
+        self.settings: Final = SettingsGuard(machine, definition.state.attributes)
         #: Lets any thread fork the applied rows between two entries.
         self._changing: Final = threading.RLock()
         #: None until the machine has joined.
@@ -211,12 +213,18 @@ class Runner:
     def _begin(
         self, draft: Draft, context: ApplyContext, budget: Budget, workspace: Workspace
     ) -> Transaction:
+        self.settings.begin()
         access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
         transaction = Transaction(workspace, access)
         transaction.context = context
         transaction.revision = draft.event_revision
         self.current.transaction = transaction
         return transaction
+
+    def _end(self, transaction: Transaction) -> None:
+        self.current.transaction = None
+        transaction.close()
+        self.settings.undo()
 
     # -- commands and queries -----------------------------------------------------------------------
 
@@ -254,8 +262,7 @@ class Runner:
             effects = Effects(Status.FAILED, self.results.encode(_failure(error)), fired)
             return Evaluated(effects, encode_effects(effects), error)
         finally:
-            self.current.transaction = None
-            transaction.close()
+            self._end(transaction)
         draft.rows.apply(changes)
         draft.event_revision += len(effects.events)
         return Evaluated(effects, encoded, None)
@@ -285,6 +292,7 @@ class Runner:
             add_remedy(error)
             check()  # The command may have replaced the budget's error with its own.
             raise
+        self.settings.require_unchanged()
         if timer is not None:
             result = None
         elif isinstance(result, Rejected):
@@ -385,10 +393,10 @@ class Runner:
             try:
                 budget.check()
                 hook()
+                self.settings.require_unchanged()
                 changes = transaction.changes()
             finally:
-                self.current.transaction = None
-                transaction.close()
+                self._end(transaction)
             changes.append(record)
             budget.check()
             draft.rows.apply(changes)

@@ -1,0 +1,53 @@
+"""Keeping commands and hooks from writing to the `__dict__` of a `Machine`.
+
+The dict holds the machine's settings, which no log or snapshot covers. `Machine.__setattr__` refuses
+an assignment to it in a command, but `vars(self)` and `object.__setattr__` pass that method by.
+"""
+
+from collections.abc import Container
+from typing import Any, Final
+
+from mosaik.errors import ConfigError
+
+_MISSING: Final = object()
+
+
+class SettingsGuard:
+    """Detects and undoes what one run assigns in a machine's dict. `declared` names its state."""
+
+    def __init__(self, machine: object, declared: Container[str]) -> None:
+        self._class_name = type(machine).__name__
+        self._entries = machine.__dict__
+        self._declared = declared
+        self._expected: dict[str, Any] = {}
+
+    def begin(self) -> None:
+        # A stray entry of a declared name would hide the assignment of the same object.
+        for name in [it for it in self._entries.copy() if it in self._declared]:
+            del self._entries[name]
+        self._expected = self._entries.copy()
+
+    def expect(self, name: str, value: Any) -> None:
+        """Allow a setting that the application assigns, perhaps during a run on another thread."""
+        self._expected[name] = value
+
+    def undo(self) -> list[str]:
+        """Revert the assignments since `begin`, and return their names."""
+        entries, expected = self._entries.copy(), self._expected
+        names = [name for name, it in entries.items() if it is not expected.get(name, _MISSING)]
+        for name in names:
+            if name in expected:
+                self._entries[name] = expected[name]
+            else:
+                del self._entries[name]
+        return names
+
+    def require_unchanged(self) -> None:
+        if not (names := self.undo()):
+            return
+        name = min(names)
+        remedy = "Use" if name in self._declared else "Declare it in the class body, and use"
+        raise ConfigError(
+            f"{self._class_name}.{name} was assigned in the instance's __dict__, which is not "
+            f"replicated. {remedy} setattr(self, name, value)"
+        )
