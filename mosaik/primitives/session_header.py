@@ -159,8 +159,12 @@ def stamp(caller: str) -> bytes:
 
 
 def stamp_of(payload: bytes) -> bytes:
-    """Return the stamp at the start of a payload, or no bytes."""
-    return payload[: 3 + payload[2]] if payload[:2] == _STAMP and len(payload) > 2 else b""
+    """Return the stamp at the start of a payload, or no bytes. Raise `CodecError` if it is incomplete."""
+    if payload[:2] != _STAMP:
+        return b""
+    if len(payload) < 3 or not 0 < payload[2] <= len(payload) - 3:
+        raise CodecError(f"the stamp in a payload of {len(payload)} bytes has no complete name")
+    return payload[: 3 + payload[2]]
 
 
 def with_effects(effects: bytes, payload: bytes) -> bytes:
@@ -169,10 +173,12 @@ def with_effects(effects: bytes, payload: bytes) -> bytes:
 
 
 def split_effects(payload: bytes) -> tuple[bytes | None, bytes]:
-    """Undo `with_effects`. The effects are None if the payload does not start with them."""
+    """Undo `with_effects`, or raise `CodecError`. The effects are None if the payload has none."""
     if payload[:2] != _EFFECTS:
         return None, payload
     end = EFFECTS_OVERHEAD + int.from_bytes(payload[2:EFFECTS_OVERHEAD])
+    if end > len(payload):
+        raise CodecError(f"a payload of {len(payload)} bytes; its effects end at byte {end}")
     return payload[EFFECTS_OVERHEAD:end], payload[end:]
 
 
@@ -189,8 +195,11 @@ def has_reserved(payloads: Sequence[bytes]) -> bool:
 
 
 def caller_of(payload: bytes) -> str:
-    """Return the name in a payload's stamp, or an empty string."""
-    return stamp_of(payload)[3:].decode(errors="replace")
+    """Return the name in a payload's stamp, or an empty string. Raise `CodecError` if it is malformed."""
+    try:
+        return stamp_of(payload)[3:].decode()
+    except UnicodeDecodeError as error:
+        raise CodecError("the name in a payload's stamp is not UTF-8") from error
 
 
 def has_session(payload: bytes) -> bool:
@@ -215,11 +224,12 @@ def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
     if op is None:
         raise CodecError(f"a session's payload of kind {number}: a newer mosaik wrote it")
     if op is SessionOp.ACCESS:
+        if session or epoch or first_unanswered or sequence:
+            raise CodecError("a change of the access record has the numbers of a session")
         return SessionHeader(op, 0, caller=caller, change=payload[size:]), b""
     key = payload[_SIZE:size]
-    return SessionHeader(op, session, epoch, first_unanswered, sequence, key, caller), payload[
-        size:
-    ]
+    header = SessionHeader(op, session, epoch, first_unanswered, sequence, key, caller)
+    return header, payload[size:]
 
 
 def command_of(payload: bytes) -> bytes | None:

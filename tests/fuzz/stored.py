@@ -7,6 +7,7 @@ leave it.
 
 from __future__ import annotations
 
+import json
 import struct
 from collections.abc import Iterator
 from typing import Any, Final
@@ -16,11 +17,13 @@ import zstandard
 from blake3 import blake3
 
 from mosaik.admin.force_new import plan as recovery
-from mosaik.cli.log.dump import format_payload
+from mosaik.cli.log.dump import entry_fields, format_payload
 from mosaik.config import Config
 from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Map
+from mosaik.machines.evaluation.effects import Effects, Status, encode_effects
+from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import (
     HEADER_SIZE,
@@ -34,7 +37,16 @@ from mosaik.primitives.entry import (
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.run import Run, decode_run, decode_runs, join_runs, runs_of, seal_runs
-from mosaik.primitives.session_header import SessionHeader, SessionOp, unwrap, wrap
+from mosaik.primitives.session_header import (
+    SessionHeader,
+    SessionOp,
+    caller_of,
+    split_effects,
+    stamp,
+    unwrap,
+    with_effects,
+    wrap,
+)
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sql import sqlite_wal
 from mosaik.storage.backup import format as backup
@@ -124,11 +136,6 @@ def in_place_of_runs(data: bytes) -> None:
     read_segment(1, blob)
 
 
-def session(data: bytes) -> None:
-    header, command = unwrap(data)
-    assert data == (command if header is None else wrap(header, command))
-
-
 def in_segment(data: bytes) -> None:
     """Pack the entries into a segment, and read it back both intact and with the raw data."""
     blob = reseal(data)
@@ -168,7 +175,43 @@ def runs() -> Iterator[bytes]:
         whole.append(seal(kind, len(whole) + 1, 1, 1000, payload, before))
         yield whole[-1].sealed
     yield join_sealed(whole)
-    yield from (members, opened)
+    yield members
+
+
+# -- the payload of a command ----------------------------------------------------------------------
+
+
+def rebuild_payload(data: bytes) -> None:
+    """Check that the parts of a payload account for each of its bytes."""
+    effects, submitted = split_effects(data)
+    header, command = unwrap(data)
+    rebuilt = stamp(caller_of(submitted)) + command if header is None else wrap(header, command)
+    assert data == (rebuilt if effects is None else with_effects(effects, rebuilt))
+
+
+def dump_payload(data: bytes) -> None:
+    """Check that ``mosaik log dump`` can print any payload."""
+    entry = seal(EntryKind.COMMAND, 1, 1, 1000, data, 0)
+    try:
+        assert len(format_payload(entry, 100)) < 150
+        json.dumps(entry_fields(entry))
+    except MosaikError as error:
+        raise AssertionError("the dump would end at this entry") from error
+
+
+def payloads() -> Iterator[bytes]:
+    command = b"\x81\xa1a\x01"
+    result = ResultCodec([]).encode({"a": (1, {2.5})})
+    effects = encode_effects(Effects(Status.SUCCEEDED, result, [], [("key", b"\x01")]))
+    for payload in (
+        command,
+        wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), command),
+        wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1, key=bytes(24)), command),
+        wrap(SessionHeader(SessionOp.CLOSE, 7)),
+        wrap(SessionHeader(SessionOp.ACCESS, 0, change=b"\x90")),
+    ):
+        for submitted in (payload, stamp("ann") + payload):
+            yield from (submitted, with_effects(b"", submitted), with_effects(effects, submitted))
 
 
 # -- records, watermark, and SQLite's and RocksDB's files ------------------------------------------
@@ -385,11 +428,16 @@ URLS: Final = (
 TARGETS: Final = {
     "entries": Target(
         runs,
-        (read_run, read_run_resealed, session, in_segment),
+        (read_run, read_run_resealed, in_segment),
         (
             *("mosaik.primitives.entry", "mosaik.primitives.session_header"),
             *("mosaik.storage.store.format.segments", "mosaik.cli.log.dump"),
         ),
+    ),
+    "payload": Target(
+        payloads,
+        (rebuild_payload, dump_payload),
+        ("mosaik.primitives.session_header", "mosaik.cli.log.dump"),
     ),
     "runs": Target(
         lambda: [STORED_RUNS[0].encoded, join_runs(STORED_RUNS)],

@@ -142,10 +142,10 @@ class ChangedRows:
 
 
 def _is_of_machine(entry: Entry[Any]) -> bool:
-    if entry.kind is EntryKind.COMMAND:
-        return split_effects(entry.payload)[0] is not None
-    if entry.kind is EntryKind.VERSION:
-        with suppress(CodecError):
+    with suppress(CodecError):
+        if entry.kind is EntryKind.COMMAND:
+            return split_effects(entry.payload)[0] is not None
+        if entry.kind is EntryKind.VERSION:
             record = machine_record_of(entry)
             return record is not None and ROW_SCHEMA in dict(record.types)
     return entry.kind is EntryKind.MIGRATION

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 import pytest
 
 from mosaik.cli.log.dump import entry_fields, format_payload
+from mosaik.cli.log.dumped import ChangedRows, DumpedLog
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.primitives.session_header import SessionHeader, SessionOp, with_effects, wrap
 
 COMMAND = msgspec.msgpack.encode(["Insert", "colour", "red"])
 TEXT = '["Insert","colour","red"]'
@@ -51,3 +53,13 @@ def test_entry_fields_separate_session_from_command() -> None:
     assert "session" not in entry_fields(entry(COMMAND))
     newer = entry_fields(entry(b"\xc1\x02"))
     assert newer["hex"] == "c102"
+
+
+def test_entry_with_incomplete_effects_is_dumped_in_hex_without_rows() -> None:
+    def read_nothing(*_: object) -> Iterator[Any]:
+        return iter(())
+
+    broken = entry(with_effects(b"abc", b"")[:-1])
+    rows = ChangedRows(DumpedLog(read_nothing, None, read_nothing))
+    assert rows.of(broken) is None
+    assert format_payload(broken, 200) == entry_fields(broken)["hex"] == broken.payload.hex()
