@@ -220,7 +220,11 @@ class Cluster:
         """
         if self._proxy is not None and not self._proxy.is_running:
             await self._proxy.start()
-        await asyncio.gather(*(node.start(timeout=timeout) for node in self if not node.is_running))
+        starts = [node.start(timeout=timeout) for node in self if not node.is_running]
+        # Wait for all, because the cleanup after an error would miss a process that is being created.
+        for error in await asyncio.gather(*starts, return_exceptions=True):
+            if error is not None:
+                raise error
 
     async def stop(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Stop every running node gracefully, and wait for all of them to exit.
