@@ -99,7 +99,10 @@ def describe_changed_default(
     """Describe an attribute that has another default than it had, or return "" if there is none."""
     for name, default in recorded:
         if defaults.get(name, default) != default:
-            return changed_default(f"{machine}.{name}")
+            return changed_default(f"{machine}.{name}") + (
+                ". If it is computed, as by now() or uuid4(), write its first value as a constant; "
+                "`mosaik state show` reads the state of a backup"
+            )
     return ""
 
 

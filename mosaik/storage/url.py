@@ -127,7 +127,9 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
             quoted = f"a text of {len(text)} characters" if {":", "@"} & {*text} else repr(text)
             raise ConfigError(
                 f"{quoted} is neither a backend's name (such as lmdb) nor a URL of the form "
-                f"scheme:///absolute/path?option=value; a scheme has small letters, digits and +.- only"
+                f"scheme:///absolute/path?option=value; a scheme has small letters, digits and +.- only. "
+                "For a store in the node's data directory, omit the path, as in lmdb://?map_size=8GiB "
+                "or python://?class=module:Class"
             )
         if starts_with_drive(rest):  # as from f"sqlite://{path}"
             rest = f"/{rest}"
@@ -188,9 +190,10 @@ class StorageURL(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: The URL has a host, typically because it has two slashes instead of three.
         """
         if self.host:
+            example = f"/{self.host}{self.path}" if self.path else f"/var/lib/app/{self.host}"
             raise ConfigError(
                 f"{self} names the host {self.host!r}; a file store needs an absolute path after the "
-                f"two slashes, as in {self.scheme}:///{self.host}{self.path}. For a store in the node's "
+                f"two slashes, as in {self.scheme}://{example}. For a store in the node's "
                 f"data directory, write only {self.scheme!r}"
             )
         return from_url_path(self.path) if self.path else None

@@ -62,6 +62,7 @@ async def test_join_warns_when_node_has_data_dir_but_no_store(
     node.data_dir, node.storage_url = tmp_path, named
     async with node.groups.with_key(KEY).with_consensus_config(FAST).join():
         assert ("no store is configured" in caplog.text) == warned
+        assert ("Network.from_config" in caplog.text) == warned
 
 
 async def test_misplaced_step_raises_error_with_hint(node: FakeNode) -> None:

@@ -60,6 +60,25 @@ def test_url_text_round_trips(text: str) -> None:
     assert StorageURL.parse(text).text() == text
 
 
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        ("journal:Journal", "python://?class=module:Class"),
+        ("lmdb?map_size=8GiB", "lmdb://?map_size=8GiB"),
+    ],
+)
+def test_parse_error_for_class_or_name_with_options_shows_url(text: str, remedy: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        StorageURL.parse(text)
+    assert remedy in str(caught.value)
+    assert StorageURL.parse(remedy).file_path() is None
+
+
+def test_remedy_for_bare_file_name_is_not_in_the_root_directory() -> None:
+    with pytest.raises(ConfigError, match=r"sqlite:///var/lib/app/log\.db"):
+        StorageURL.parse("sqlite://log.db").file_path()
+
+
 def test_url_hides_password_by_default() -> None:
     url = StorageURL.parse("postgresql://me:s%40cret@host:5432/db?x=1")
     assert (url.user, url.password, url.host, url.port) == ("me", "s@cret", "host", 5432)

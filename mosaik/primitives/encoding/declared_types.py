@@ -77,6 +77,8 @@ def _unknown_class(part: Any) -> str:
     except (TypeError, NameError):
         return ""
     remedy = next(text for base, text in _REMEDIES.items() if issubclass(cls, base))
+    if cls in (abc.Iterable, abc.Iterator):  # not by base: any class with __iter__ would match
+        remedy = _REMEDIES[abc.Sequence]
     return f"{cls.__module__}.{cls.__qualname__} cannot be encoded; {remedy}"
 
 

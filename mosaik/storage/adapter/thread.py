@@ -109,7 +109,17 @@ def _finished(value: object) -> object:
 
 def _pairs(rows: Iterable[tuple[int, object]]) -> list[tuple[int, object]]:
     _finished(rows)
-    return [(index, data) for index, data in rows]
+    pairs: list[tuple[int, object]] = []
+    for row in rows:
+        try:
+            index, data = row
+        except (TypeError, ValueError) as error:
+            raise TypeError(
+                "it must return (index, bytes) pairs, such as a dict's items(), but gave an item "
+                f"of type {type(row).__name__} ({error})"
+            ) from error
+        pairs.append((index, data))
+    return pairs
 
 
 def _location(error: BaseException) -> str:

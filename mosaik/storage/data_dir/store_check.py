@@ -293,9 +293,11 @@ class StoreCheck:
             keep = "Put that store back, or mount its volume"
         elif copy and not (occupied or foreign) and _is_openable(entry.url, self._url):
             command = f"mosaik log copy {quote(entry.url)} {quote(self._url)} {option}"
-            keep = f"Configure that store again, or move the log with `{command}`"
+            keep = f"Configure the expected store again, or move the log with `{command}`"
         else:
-            keep = "Configure that store again; `mosaik log copy` can move it to a new store"
+            keep = (
+                "Configure the expected store again; `mosaik log copy` can move it to a new store"
+            )
         reset = f"run `mosaik log reset {option} --group {entry.group[:10]}`"
         if occupied and _is_openable(self._url):
             group = short(self._identity.group)

@@ -399,5 +399,5 @@ def test_default_that_becomes_another_class_of_its_union_is_refused() -> None:
 
         return Door
 
-    with pytest.raises(ConfigError, match=r"default of Door\.state"):
+    with pytest.raises(ConfigError, match=r"default of Door\.state.*now\(\).*mosaik state show"):
         MachineHarness(door(opened(1))).restart(door(closed(1)))

@@ -5,7 +5,7 @@ import itertools
 import math
 import sys
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
@@ -91,6 +91,7 @@ REFUSED: list[tuple[Any, str]] = [
     (Path, "carry it as"),
     (OrderedDict[str, int], r"declare dict\[K, V\]"),
     (defaultdict[str, int], r"declare dict\[K, V\]"),
+    (Iterable[int], r"declare list\[T\]"),
     (deque[int], r"declare list\[T\]"),
     (Sequence[int], r"arrives as a list.*declare list\[T\]"),
     (Collection[int], "arrives as a list"),

@@ -131,6 +131,16 @@ class ReturnsRow(Journal):
         return self.db.execute("SELECT data FROM state").fetchone()
 
 
+class ReadsDict(Journal):
+    def read(self, first: int, last: int) -> Any:
+        return dict(super().read(first, last))
+
+
+class ReadsOnlyData(Journal):
+    def read(self, first: int, last: int) -> Any:
+        return [data for _, data in super().read(first, last)]
+
+
 class ConnectsEarly(Journal):
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -149,6 +159,8 @@ class ConnectsEarly(Journal):
         (DeletesLast, "must return the entries written"),
         (ForgetsState, "must return the state"),
         (ReturnsRow, "must return bytes or None, but gave a tuple"),
+        (ReadsDict, r"must return \(index, bytes\) pairs.*type int"),
+        (ReadsOnlyData, r"must return \(index, bytes\) pairs.*type bytes"),
         (ConnectsEarly, r"Connect in open\(\)"),
     ],
 )

@@ -157,7 +157,9 @@ def test_changed_url_is_refused_until_the_printed_copy(node: Path) -> None:
     assert not (node / "lmdb").exists()
     run_remedy(error, "copy")
     assert add(node, "lmdb") == 2
-    assert "older copy" in refusal(node, "sqlite").found
+    error = refusal(node, "sqlite")
+    assert "older copy" in error.found
+    assert "Configure the expected store again" in str(error)
     assert main(["log", "reset", "sqlite", "--data-dir", str(node), "--yes"]) == 0
     assert "an empty log" in refusal(node, "sqlite").found, "the source was only cleaned up"
     assert add(node, "lmdb") == 3

@@ -61,7 +61,8 @@ class StorageChoice:
                 _logger.warning(
                     "no store is configured, so this group's log is kept in memory and "
                     'is lost when the process ends; set [storage] url to "sqlite" to '
-                    'store it in %s, or to "memory" to silence this warning',
+                    'store it in %s, or to "memory" to silence this warning. To load a configuration '
+                    "file, use Network.from_config or set MOSAIK_CONFIG",
                     node.data_dir,
                 )
         if isinstance(storage, str | StorageURL) and not is_memory_url(str(storage)):
