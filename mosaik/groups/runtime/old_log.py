@@ -55,8 +55,9 @@ async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive |
         raise StorageMismatch(
             f"this log was written by mosaik 0.9. Its entry {index} {what}, which this release cannot "
             "replay, and no snapshot covers it. The log was not changed. Start the group with 0.9, "
-            "stop its clients and timers, run `mosaik snapshot`, and stop all members. If a majority "
-            f"already runs this release, run `mosaik log reset` on this node instead. {_GUIDE}"
+            "stop its clients and timers, run `mosaik snapshot`, and stop all members. Only if "
+            "`mosaik status` of this release shows a leader of this group, run "
+            f"`mosaik log reset URL --data-dir DIR --group ID` on this node instead. {_GUIDE}"
         )
     if snapshot is None:
         return

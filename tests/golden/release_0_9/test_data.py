@@ -97,6 +97,10 @@ async def test_log_that_needs_the_old_release_is_refused_unchanged(
     await assert_refused(name, machine(), reason)
 
 
+async def test_refusal_advises_a_reset_of_one_log_and_only_under_a_leader() -> None:
+    await assert_refused("migrated", Depot(), "Only if .* shows a leader .* log reset .*--group")
+
+
 @pytest.mark.parametrize(("name", "machine"), [("depot", Depot), ("counter", Counter)])
 async def test_log_with_corrupt_snapshot_is_neither_pruned_nor_replayed(
     name: str, machine: Any

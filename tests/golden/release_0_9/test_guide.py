@@ -100,7 +100,8 @@ def install(release: str, nodes: Iterable[ClusterNode], machine: str = "Depot") 
 
 async def mosaik(*words: str, status: int = 0) -> str:
     """Run a command of the installed release, and return its standard error."""
-    command = sys.executable, "-m", "mosaik", *words, "--config", CONFIG
+    command = [sys.executable, "-m", "mosaik", *words]
+    command += ("--data-dir", "../nodes/node-2") if words[0] == "log" else ("--config", CONFIG)
     process = await asyncio.create_subprocess_exec(*command, stderr=subprocess.PIPE)
     _, errors = await process.communicate()
     assert process.returncode == status, errors.decode()
@@ -216,6 +217,7 @@ async def test_upgrade_is_refused_without_a_step_and_keeps_everything_with_all(
 
         # Step 4, at first with the lines of step 1 left in.
         await cluster.stop()
+        await mosaik("log", "backup", "sqlite", "all.backup")
         install("new", cluster, "held_depot")
         with pytest.raises(ProcessEnded, match=r"No module named .*\.alarm"):
             await first.start()
@@ -243,3 +245,17 @@ async def test_upgrade_is_refused_without_a_step_and_keeps_everything_with_all(
         assert [await node.query(Depot.describe()) for node in cluster] == [state] * 3
         await assert_replicas_agree(cluster)
         assert {each.name.startswith("encrypted-") for each in files(first.data_dir)} == {True}
+
+        # The way back.
+        await cluster.stop()
+        with open_offline("sqlite", data_dir=second.data_dir) as upgraded:
+            groups = [f"--group={each.group.hex()}" for each in upgraded.logs()]
+        for node in cluster:
+            shutil.rmtree(node.data_dir)
+        install("old", cluster)
+        await mosaik("log", "restore", "all.backup", "sqlite", "--new-cluster", "--yes", *groups)
+        await start(second)
+        for copy in await start(*cluster):
+            assert copy[: len(pids)] == pids
+        assert await third.query(Depot.describe()) == state
+        await mosaik("kv", "get", "key/19", *GROUPS["store"])
