@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,8 @@ PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 def lowest_versions() -> list[str]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     optional = project["optional-dependencies"].values()
-    extras = [each.partition(";")[0] for extra in optional for each in extra]
-    declared = {each for each in project["dependencies"] + extras if not each.startswith("mosaik")}
+    requirements = chain(project["dependencies"], *optional)
+    declared = {each.partition(";")[0] for each in requirements if not each.startswith("mosaik")}
     assert all(re.fullmatch(r"[\w\[\]-]+>=[\d.]+", each) for each in declared), declared
     return sorted(each.replace(">=", "==") for each in declared)
 
