@@ -22,7 +22,7 @@ import msgspec
 
 from mosaik.errors import CodecError, CorruptEntry, StorageMismatch
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
-from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
+from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 
 #: The store format that this release reads and writes.
@@ -116,9 +116,22 @@ class RecordCodec(Generic[T]):
             raise CorruptEntry(0, f"the record of the {self._name}: {error}", url=url) from error
 
 
+class _LogRecordCodec(RecordCodec[LogRecord]):
+    def decode(self, blob: bytes, *, url: str) -> LogRecord:
+        """Also refuse a later log format, before an unknown kind of entry is taken for corruption."""
+        record = super().decode(blob, url=url)
+        if record.hard_state.log_format > LOG_FORMAT:
+            raise StorageMismatch(
+                f"a log has format {record.hard_state.log_format}; this mosaik reads up to "
+                f"{LOG_FORMAT}. Install the newer version that wrote it",
+                url=url,
+            )
+        return record
+
+
 def _checksum(version: int, body: bytes) -> int:
     return crc32(body, (version - 1) & 0xFFFFFFFF)
 
 
 store_record: Final = RecordCodec(StoreRecord, "store", lambda: FORMAT)
-log_record: Final = RecordCodec(LogRecord, "log")
+log_record: Final = _LogRecordCodec(LogRecord, "log")
