@@ -7,16 +7,20 @@ import tarfile
 from pathlib import Path
 from typing import Final
 
-__all__ = ["RECORDED", "unpack"]
+from mosaik import __version__
+
+__all__ = ["RECORDED", "RELEASE", "unpack"]
 
 RECORDED: Final = Path(__file__).with_name("recorded")
+#: The name of this feature release's stores and archive, so that recording keeps those of earlier ones.
+RELEASE: Final = "release-" + ".".join(__version__.split(".")[:2])
 
 
 def unpack(name: str) -> None:
     """Extract recorded nodes, their keys and their backups into the working directory.
 
-    ``nodes`` is of 0.9.0, ``prepared`` is that after the steps for its upgrade, and ``effects``
-    has log format 1.
+    ``nodes`` is of 0.9.0, and ``prepared`` is that after the steps for its upgrade. Later
+    archives are named after their `RELEASE`.
     """
     with tarfile.open(RECORDED / f"{name}.tar.xz") as archive:
         # The argument `filter` is missing before Python 3.11.4.

@@ -20,7 +20,7 @@ from typing import Final
 import time_machine
 
 from mosaik.cli import main as mosaik
-from tests.golden import RECORDED
+from tests.golden import RECORDED, RELEASE
 from tests.golden.frames import list_frames
 from tests.golden.interface import list_commands, list_names, list_settings
 from tests.golden.messages import list_samples
@@ -61,12 +61,12 @@ def _record_nodes(archive: Path) -> None:
 
 
 def main() -> None:
-    """Replace the golden files of the current formats."""
+    """Replace the golden files of the current release."""
     logging.disable()  # The nodes log their commands that fail on purpose.
     RECORDED.mkdir(exist_ok=True)
     for name, lines in LISTINGS.items():
         (RECORDED / name).write_text("".join(f"{line}\n" for line in lines()))
-    _record_nodes(RECORDED / "effects.tar.xz")
+    _record_nodes(RECORDED / f"{RELEASE}.tar.xz")
     # A store records its path, which must not be that of this clone.
     with TemporaryDirectory() as directory:
         stores.record(recorded := Path(directory, "stores"))

@@ -12,7 +12,7 @@ import pytest
 
 from mosaik import EncryptionKey, GroupKey, GroupTerminated
 from mosaik.groups.credential import Credential
-from tests.golden import RECORDED, unpack
+from tests.golden import RECORDED, RELEASE, unpack
 from tests.golden.messages import codecs, library_modules, show
 from tests.golden.nodes import VARIANTS, check_history_limits, check_node, restore_node
 from tests.golden.record import LISTINGS
@@ -51,7 +51,7 @@ def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> Non
     assert not missing, "add their types to `codecs`, and run `make golden`"
 
 
-@pytest.fixture(params=["prepared", "effects"])
+@pytest.fixture(params=sorted({"prepared", "release-0.10", RELEASE}))
 def unpacked(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,7 +85,7 @@ def test_recorded_backup_restores_its_state(variant: str) -> None:
 
 
 @pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", ["effects"], indirect=True)
+@pytest.mark.parametrize("unpacked", [RELEASE], indirect=True)
 def test_recorded_key_value_store_keeps_the_state_of_version_2() -> None:
     asyncio.run(check_history_limits(Path("keys"), Path("plain"), "plain"))
 

@@ -1,4 +1,4 @@
-"""Tests that the golden stores still open with the same contents, and that an older format is refused."""
+"""Tests that the golden stores still open with the same contents, and that other formats are refused."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import gzip
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
+from operator import attrgetter
 from pathlib import Path
 
 import msgspec
@@ -13,6 +14,7 @@ import pytest
 
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import using_keys
+from mosaik.primitives.hard_state import LOG_FORMAT, WriteBatch
 from mosaik.storage import list_backends, open_storage
 from mosaik.storage.store.format import metadata
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
@@ -31,12 +33,17 @@ from tests.storage.support import identity as log_identity
 PROBLEMS = {backend.scheme: backend.problem for backend in list_backends()}
 
 
+@pytest.fixture(params=sorted({CURRENT, *CURRENT.parent.glob("release-*")}), ids=attrgetter("name"))
+def release(request: pytest.FixtureRequest) -> Path:
+    return Path(request.param)
+
+
 @pytest.fixture(params=["plain", "encrypted"])
-def golden(request: pytest.FixtureRequest) -> Iterator[Path]:
+def golden(request: pytest.FixtureRequest, release: Path) -> Iterator[Path]:
     """The directory of the golden stores, with their key in use if they are encrypted."""
     is_encrypted = request.param == "encrypted"
     with using_keys(KEYS if is_encrypted else ()):
-        yield CURRENT / "encrypted" if is_encrypted else CURRENT
+        yield release / "encrypted" if is_encrypted else release
 
 
 def assert_expected_contents(golden: Path, url: str, data_dir: Path | None = None) -> None:
@@ -89,4 +96,23 @@ def test_store_of_an_older_format_is_refused_and_left_untouched(
         open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
     monkeypatch.setattr(metadata, "FORMAT", 1)
     with closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store:
+        assert store.log(ours).get_range(1, 3) == entries(3)
+
+
+def test_log_of_a_later_format_is_refused_and_left_untouched(
+    durable_backend: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours = log_identity(peer=PEER)
+    with closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store:
+        log = store.log(ours)
+        later = msgspec.structs.replace(log.hard_state, log_format=LOG_FORMAT + 1)
+        log.write(WriteBatch(hard_state=later, entries=entries(3)))
+    with (
+        pytest.raises(StorageMismatch, match="Install the newer version"),
+        closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store,
+    ):
+        store.log(ours)
+    monkeypatch.setattr(metadata, "LOG_FORMAT", LOG_FORMAT + 1)
+    with closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store:
+        assert store.log(ours).hard_state == later
         assert store.log(ours).get_range(1, 3) == entries(3)

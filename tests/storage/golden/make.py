@@ -1,4 +1,4 @@
-"""Records the golden stores of the current format. ``make golden`` runs it.
+"""Records the golden stores of the current release. ``make golden`` runs it.
 
 Every later version must open them and read the same contents, which ``expected.json`` lists. The
 store of a database server is recorded as the statements that create its tables and rows.
@@ -30,12 +30,12 @@ from mosaik.primitives.membership import (
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, LogIdentity, Store, open_storage
 from mosaik.storage.backends.sql import schema
-from mosaik.storage.store.format.metadata import FORMAT
+from tests.golden import RELEASE
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
 
 __all__ = ["BACKENDS", "CURRENT", "KEYS", "Expected", "place_on_server", "read_all", "record"]
 
-CURRENT: Final = Path(__file__).with_name(f"format-{FORMAT}")
+CURRENT: Final = Path(__file__).with_name(RELEASE)
 KEYS: Final = (EncryptionKey(bytes(range(32))),)
 BACKENDS: Final = ("sqlite", "lmdb", "rocksdb")
 PEER: Final = bytes(range(32))
