@@ -82,11 +82,19 @@ async def test_idle_consumer_is_bounded_gets_exact_gaps_and_slows_no_other(
     producer = producer_of(first).with_buffer_size(items, max_bytes=size).build()
     idle = Reader(consumer_of(second).with_buffer_size(items, max_bytes=size))
     fast = Reader(consumer_of(second))
+
+    def idle_knows_of_all_items() -> bool:
+        (channel,) = idle.consumer.producers()
+        return channel.items + channel.missed + channel.lag == producer.stats().items
+
     await producer.when().subscribed().minimum_of(2)
     for start in range(0, 3000, 50):
+        if start == 2950:  # A heartbeat reports a part of the gap, and the rest must join it.
+            await until(idle_knows_of_all_items)
         await send_range(producer, start, start + 50)
         await fast.read_to(start + 50)
-    await until(lambda: idle.consumer.stats().missed == producer.stats().missed > 2000)
+    await until(idle_knows_of_all_items)
+    assert idle.consumer.stats().missed == producer.stats().missed > 2000
     assert max(producer.stats().buffered, idle.consumer.stats().buffered) < 500
     await idle.read_to(3000)
     assert (len(idle.gaps), fast.gaps) == (1, [])
