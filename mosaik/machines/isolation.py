@@ -34,19 +34,25 @@ class Isolation:
         return context.run(function, *arguments)
 
 
-def warn_of_ignored_context(machine: type) -> None:
-    """Warn if the caller has chosen a precision or rounding that its own machine will not get."""
+def ignored_settings(machine: type) -> str:
+    """Name the precision and rounding that the caller has chosen and its own machine will not get."""
+    if machine.__module__.startswith("mosaik."):
+        return ""
     own = contextvars.copy_context().run(decimal.getcontext)  # The first call would create one.
-    ignored = [
+    return " and ".join(
         name
         for name, standard in _STANDARD.items()
         if getattr(own, name) not in (standard, getattr(decimal.DefaultContext, name))
-    ]
-    if ignored and not machine.__module__.startswith("mosaik."):
+    )
+
+
+def warn_of_ignored_context(machine: type) -> None:
+    """Log the `ignored_settings`, if there are any."""
+    if ignored := ignored_settings(machine):
         log.warning(
             "%s ignores the %s of decimal.getcontext(): commands and queries use decimal.DefaultContext. "
             "For a new group, set that on every node before the join. In an existing one, that would "
             "change replayed commands, so use localcontext() in a new version of the machine",
             machine.__name__,
-            " and ".join(ignored),
+            ignored,
         )

@@ -7,6 +7,8 @@ This release cannot apply some entries of 0.9. They are *obsolete*:
 * A ``VOID`` entry, which cancels an earlier command.
 * Every entry for which 0.9 ran the code of a `Machine`: a command, a new version, and the start of a
   cluster. The log lacks their effects, and running them again could give other results.
+* The same entries of a `StateMachine`, if the application has changed `decimal.getcontext()`. 0.9 ran some of
+  them in that context, and this release would run all in `decimal.DefaultContext`.
 
 A log is refused, unchanged, unless its snapshot covers all obsolete entries and can be restored. Otherwise it
 is pruned up to that snapshot before the core starts. No running member therefore has an obsolete entry. It
@@ -30,6 +32,7 @@ from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
+from mosaik.machines.isolation import ignored_settings
 from mosaik.machines.state_machine import internals_of
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import LOG_FORMAT, HardState, SnapshotMetadata, SnapshotRef
@@ -49,27 +52,43 @@ async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive |
     """Prune the obsolete entries, or raise `StorageMismatch`."""
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
     has_effects = internals_of(host.machine).runner is not None
+    ignored = ignored_settings(type(host.machine))
     covered, last = index_of(snapshot), recovered.last_id.index
-    if index := await _find_obsolete(opened, covered + 1, last, has_effects=has_effects):
+    if index := await _find_obsolete(opened, covered + 1, last, with_calls=has_effects):
         what = "depends on the code of a Machine" if has_effects else "voids a failed command"
-        raise StorageMismatch(
-            f"this log was written by mosaik 0.9. Its entry {index} {what}, which this release cannot "
-            "replay, and no snapshot covers it. The log was not changed. Start the group with 0.9, "
-            "stop its clients and timers, run `mosaik snapshot`, and stop all members. Only if "
-            "`mosaik status` of this release shows a leader of this group, run "
-            f"`mosaik log reset URL --data-dir DIR --group ID` on this node instead. {_GUIDE}"
+        raise _uncovered(index, what)
+    if ignored and (index := await _find_obsolete(opened, covered + 1, last, with_calls=True)):
+        raise _uncovered(
+            index,
+            f"may depend on the {ignored} of decimal.getcontext()",
+            "If the machine computes no decimals or has no snapshots, give both that context and "
+            "decimal.DefaultContext the settings for the replay, on every node. 0.9 mixed the two, "
+            "so check the results on a copy first. ",
         )
     if snapshot is None:
         return
     first, end = recovered.last_pruned.index + 1, min(covered, last)
-    if has_effects or await _find_obsolete(opened, first, end, has_effects=False):
+    if has_effects or ignored or await _find_obsolete(opened, first, end, with_calls=False):
         await _require_restorable(host, archive, snapshot)
         if first <= end:
             await opened.prune(end)
 
 
-async def _find_obsolete(opened: OpenedLog, first: int, last: int, *, has_effects: bool) -> int:
-    """Return the index of an obsolete entry, or 0. For a `Machine`, ``first`` must follow the snapshot."""
+def _uncovered(index: int, what: str, alternative: str = "") -> StorageMismatch:
+    return StorageMismatch(
+        f"this log was written by mosaik 0.9. Its entry {index} {what}, which this release cannot "
+        "replay, and no snapshot covers it. The log was not changed. Start the group with 0.9, "
+        "stop its clients and timers, run `mosaik snapshot`, and stop all members. Only if "
+        "`mosaik status` of this release shows a leader of this group, run "
+        f"`mosaik log reset URL --data-dir DIR --group ID` on this node instead. {alternative}{_GUIDE}"
+    )
+
+
+async def _find_obsolete(opened: OpenedLog, first: int, last: int, *, with_calls: bool) -> int:
+    """Return the index of an obsolete entry, or 0.
+
+    ``with_calls`` includes the entries that ran the machine's code. ``first`` must then follow the snapshot.
+    """
     snapshot = opened.recovered.snapshot
     metadata = snapshot.metadata if snapshot else SnapshotMetadata()
     found = 0
@@ -78,7 +97,7 @@ async def _find_obsolete(opened: OpenedLog, first: int, last: int, *, has_effect
         for run in runs_of(await opened.call_in_turn(read)):
             if run.kind is EntryKind.VOID:
                 return run.first
-            for index in range(run.first, run.last + 1) if has_effects else ():
+            for index in range(run.first, run.last + 1) if with_calls else ():
                 entry = run.entry(index)
                 if _has_effects(entry):  # 0.9 was started by mistake after the upgrade.
                     return 0

@@ -1,6 +1,7 @@
 """Data that 0.9.0 wrote is converted, or refused unchanged. `record` says what each node did."""
 
 import asyncio
+import decimal
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -23,7 +24,7 @@ from mosaik.testing import MachineHarness
 from tests.admin.test_rewind import restore
 from tests.golden import unpack
 from tests.golden.nodes import check_node
-from tests.golden.release_0_9.machines import Depot
+from tests.golden.release_0_9.machines import Brittle, Depot
 from tests.golden.release_0_9.record import NAMES, running
 from tests.groups.runtime.snapshots.harness import corrupt, files
 from tests.waiting import until
@@ -40,6 +41,12 @@ def stored(name: str) -> list[Any]:
         log = store.log(store.logs()[0])
         snapshots = [each.read_bytes() for each in files(Path(name))]
         return [log.hard_state, log.last_pruned, log.last_id, log.snapshot, snapshots]
+
+
+def mark_as_old(name: str) -> None:
+    with open_offline("sqlite", data_dir=Path(name)) as store:
+        log = store.log(store.logs()[0])
+        log.write(WriteBatch(hard_state=replace(log.hard_state, log_format=0)))
 
 
 async def assert_refused(name: str, machine: Any, reason: str) -> None:
@@ -95,6 +102,34 @@ async def test_log_that_needs_the_old_release_is_refused_unchanged(
     name: str, machine: Any, reason: str
 ) -> None:
     await assert_refused(name, machine(), reason)
+
+
+async def test_commands_are_not_replayed_until_the_decimal_contexts_agree() -> None:
+    with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
+        await assert_refused(
+            "counter", Brittle(), r"rounding of decimal\.getcontext.*DefaultContext"
+        )
+        with patch.object(decimal, "DefaultContext", decimal.getcontext()):
+            async with running("counter", Brittle()) as (_, group):
+                assert await group.query(Counter.Value()) == 2
+
+
+async def test_log_of_a_built_in_machine_opens_in_any_decimal_context() -> None:
+    with decimal.localcontext(prec=2):
+        async with running("counter", Counter()) as (_, group):
+            assert await group.query(Counter.Value()) == 2
+
+
+async def test_covered_commands_are_pruned_if_the_decimal_contexts_differ() -> None:
+    async with running("new", Brittle()) as (_, group):
+        await group.execute(Counter.Increment(1))
+        await group.snapshot()
+    mark_as_old("new")
+    with decimal.localcontext(prec=2):
+        async with running("new", Brittle()) as (_, group):
+            assert await group.query(Counter.Value()) == 1
+    hard_state, last_pruned, *_ = stored("new")
+    assert last_pruned.index >= hard_state.first_command > 0
 
 
 async def test_refusal_advises_a_reset_of_one_log_and_only_under_a_leader() -> None:
@@ -169,9 +204,7 @@ async def test_log_is_searched_only_at_the_first_start() -> None:
 async def test_upgraded_log_opens_after_the_old_release_has_rewritten_its_hard_state() -> None:
     async with running("new", Depot()) as (_, group):
         await group.execute(Depot.add("kiwi"))
-    with open_offline("sqlite", data_dir=Path("new")) as store:
-        log = store.log(store.logs()[0])
-        log.write(WriteBatch(hard_state=replace(log.hard_state, log_format=0)))
+    mark_as_old("new")
     async with running("new", Depot()) as (_, group):
         assert "kiwi" in await group.query(Depot.describe())
 
