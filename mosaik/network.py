@@ -280,7 +280,7 @@ class Network:
             NetworkError: The node is not running.
         """
         from mosaik.groups import GroupKey
-        from mosaik.machines.factory import create_machine
+        from mosaik.machines.protocol.factory import create_machine
 
         section = self.config.for_group(group).group
         if section.key_file is None:

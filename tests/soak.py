@@ -237,7 +237,10 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         "ten minutes of faults while each member runs other code", 1, _mixed_code
     ),
     "state": SoakPart(
-        "20,000 random machines, restored and snapshotted", 20, _state, "mosaik.machines.machine"
+        "20,000 random machines, restored and snapshotted",
+        20,
+        _state,
+        "mosaik.machines.machine.base",
     ),
     "mdns": SoakPart("50 simultaneous starts of three nodes that have no addresses", 5, _mdns),
     "fuzz": SoakPart("30 minutes of fuzzing all decoders", 30, _fuzz),

@@ -17,7 +17,7 @@ from mosaik.admin.inspect import select_groups
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.state_machine import StateMachine, internals_of
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef

@@ -14,8 +14,8 @@ from mosaik.config import DEFAULT_GROUP
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import Consistency, QueryResultAt
-from mosaik.machines.calls import Returning
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.protocol.calls import Returning
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket

@@ -16,7 +16,7 @@ from mosaik.blocking.handle import Handle, call, iterate, read, unwrap, waits
 from mosaik.blocking.loop import current
 from mosaik.coordination.watching import DEFAULT_TIMEOUT
 from mosaik.errors import LeaseLost
-from mosaik.machines.events import Event
+from mosaik.machines.protocol.events import Event
 
 A = TypeVar("A")
 L = TypeVar("L", bound=aio.Lease)

@@ -9,7 +9,7 @@ from mosaik.groups import group as aio
 from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Consistency, QueryResultAt
-from mosaik.machines.calls import Returning
+from mosaik.machines.protocol.calls import Returning
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index
 

@@ -28,7 +28,7 @@ from mosaik._util.validation import Seconds
 from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError
 from mosaik.groups.results import AppliedRange
-from mosaik.machines.calls import Returning
+from mosaik.machines.protocol.calls import Returning
 from mosaik.primitives.position import Applied
 
 A = TypeVar("A")

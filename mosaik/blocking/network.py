@@ -25,7 +25,7 @@ from mosaik.blocking.streams import Streams
 from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SQLAlchemyEngine

@@ -43,7 +43,7 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
-from mosaik.machines.state_machine import StateMachine, internals_of
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_record import describe_difference

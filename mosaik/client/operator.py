@@ -67,7 +67,7 @@ from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
-from mosaik.machines.declarations.schedule import check_timer_key
+from mosaik.machines.machine.declarations.schedule import check_timer_key
 from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey

@@ -15,7 +15,7 @@ from mosaik.config import Config
 from mosaik.errors import ConfigError
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey, read_key_or_credential
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket

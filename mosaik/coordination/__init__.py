@@ -10,7 +10,6 @@ from mosaik.coordination.lease import Lease
 from mosaik.coordination.lock import Lock, LockLease
 from mosaik.coordination.target import Target
 from mosaik.coordination.watching import Watch, watch
-from mosaik.machines.events import Event
 from mosaik.machines.key_value import (
     Delete,
     Holder,
@@ -28,6 +27,7 @@ from mosaik.machines.key_value import (
     key_from_bytes,
     key_to_bytes,
 )
+from mosaik.machines.protocol.events import Event
 
 __all__ = [
     "KV",

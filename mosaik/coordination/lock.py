@@ -27,10 +27,10 @@ from mosaik.errors import (
     Offline,
     QueryOffline,
 )
-from mosaik.machines.events import MAX_WAIT, EventRequest
 from mosaik.machines.key_value import Acquire, Claim, GetClaim, GetLock, LockState
 from mosaik.machines.key_value.leases import grant_key
 from mosaik.machines.key_value.requests import Withdraw
+from mosaik.machines.protocol.events import MAX_WAIT, EventRequest
 
 
 def _owner(target: Target) -> str:

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, QueryOffline
-from mosaik.machines.calls import Command, Query
-from mosaik.machines.events import EventPage, EventRequest, Follower
+from mosaik.machines.protocol.calls import Command, Query
+from mosaik.machines.protocol.events import EventPage, EventRequest, Follower
 from mosaik.primitives.ids import short
 from mosaik.primitives.position import Applied
 

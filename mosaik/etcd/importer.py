@@ -21,8 +21,6 @@ from mosaik.admin.progress import ProgressCallback, ProgressTracker, no_progress
 from mosaik.coordination.target import Target, execute, query
 from mosaik.errors import FrameTooLarge, MosaikError, Rejected
 from mosaik.etcd.source import Source
-from mosaik.machines.events import MAX_PAGE_BYTES, Item
-from mosaik.machines.key_value.keys import key_to_bytes
 from mosaik.machines.key_value.leases import LEASE_OVERHEAD
 from mosaik.machines.key_value.limits import (
     MAX_KEY_BYTES,
@@ -31,6 +29,8 @@ from mosaik.machines.key_value.limits import (
 )
 from mosaik.machines.key_value.requests import BeginImport, ContinueImport, FinishImport, ReadImport
 from mosaik.machines.key_value.store import size_of
+from mosaik.machines.protocol.events import MAX_PAGE_BYTES, Item
+from mosaik.machines.protocol.keys import key_to_bytes
 
 #: Every member starts all leases in one step, which must stay well below an election timeout.
 MAX_LEASES: Final = 100_000

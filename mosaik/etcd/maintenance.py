@@ -13,7 +13,7 @@ from mosaik.etcd.status import Code, Status
 from mosaik.etcd.store import Store, member_id
 from mosaik.groups.clients.operations import TransferLeader
 from mosaik.machines.key_value import GetRevision, GetUsage, Range
-from mosaik.machines.key_value.keys import key_to_bytes
+from mosaik.machines.protocol.keys import key_to_bytes
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Role
 

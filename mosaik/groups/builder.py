@@ -27,7 +27,7 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.machines.noop import NoOp
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.machines.values.classes import require_storable
 from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.storage.protocol import AsyncStorage, Storage

@@ -25,8 +25,8 @@ from mosaik.groups.runtime.machine.watchers import Part
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
-from mosaik.machines.calls import Returning
-from mosaik.machines.events import EventPage, EventRequest, Follower
+from mosaik.machines.protocol.calls import Returning
+from mosaik.machines.protocol.events import EventPage, EventRequest, Follower
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
 from mosaik.storage.backup.file import write_backup

@@ -1,18 +1,30 @@
-"""The base classes of state machines, and the built-in state machines."""
+"""State machines: the protocol, `Machine`, and the built-in machines.
 
-from mosaik.machines.calls import Command, Query
-from mosaik.machines.context import MachineContext
+* `protocol/` has `StateMachine`, which is all that a group needs. `values/` copies and encodes its results.
+* `machine/` has `Machine`: a plain class whose effects are replicated. It is built on the protocol.
+* `counter`, `map`, `noop` and `key_value/` are the built-in machines. Each is an ordinary `StateMachine`.
+
+`Machine` and `KeyValue` are imported on first use, so that a group without them does not load them.
+"""
+
+from typing import TYPE_CHECKING, Any
+
+from mosaik._util.lazy import import_lazily
 from mosaik.machines.counter import Counter
-from mosaik.machines.declarations.methods import command, query
-from mosaik.machines.events import Event
-from mosaik.machines.key_value import KeyValue
-from mosaik.machines.machine import Machine
 from mosaik.machines.map import Map, string_map
 from mosaik.machines.noop import NoOp
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.machines.protocol.calls import Command, Query
+from mosaik.machines.protocol.context import ApplyContext, MachineContext
+from mosaik.machines.protocol.events import Event
+from mosaik.machines.protocol.state_machine import Hasher, StateMachine
 from mosaik.machines.values.registration import register_type
 from mosaik.machines.values.table import Table
 from mosaik.primitives.hard_state import LogId
+
+if TYPE_CHECKING:
+    from mosaik.machines.key_value import KeyValue
+    from mosaik.machines.machine.base import Machine
+    from mosaik.machines.machine.declarations.methods import command, query
 
 __all__ = [
     "ApplyContext",
@@ -34,3 +46,19 @@ __all__ = [
     "register_type",
     "string_map",
 ]
+
+_METHODS = "mosaik.machines.machine.declarations.methods"
+_HOMES = {
+    "KeyValue": "mosaik.machines.key_value",
+    "Machine": "mosaik.machines.machine.base",
+    "command": _METHODS,
+    "query": _METHODS,
+}
+
+
+def __getattr__(name: str) -> Any:
+    return import_lazily(__name__, _HOMES, name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -7,7 +7,12 @@ import msgspec
 from blake3 import blake3
 
 from mosaik.errors import CodecError
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine, has_complete_snapshots
+from mosaik.machines.protocol.state_machine import (
+    ApplyContext,
+    Hasher,
+    StateMachine,
+    has_complete_snapshots,
+)
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest
 

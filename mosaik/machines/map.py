@@ -11,15 +11,15 @@ import msgspec
 from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError, Rejected
-from mosaik.machines.calls import Command, Query
-from mosaik.machines.segmented_dict import SegmentedDict
-from mosaik.machines.state_machine import (
+from mosaik.machines.protocol.calls import Command, Query
+from mosaik.machines.protocol.state_machine import (
     ApplyContext,
     Hasher,
     Internals,
     StateMachine,
     has_complete_snapshots,
 )
+from mosaik.machines.values.segmented_dict import SegmentedDict
 from mosaik.primitives.encoding.canonical import may_hold_set
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec, PlainCodec

@@ -3,7 +3,11 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from mosaik.machines.state_machine import ApplyContext, StateMachine, has_complete_snapshots
+from mosaik.machines.protocol.state_machine import (
+    ApplyContext,
+    StateMachine,
+    has_complete_snapshots,
+)
 from mosaik.primitives.ids import Digest
 
 _SIGNATURE: Final = Digest("mosaik.machines.NoOp")

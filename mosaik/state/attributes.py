@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any, Final
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.evaluation.effects import decode_effects
-from mosaik.machines.rows.collection import Cell, split_key
-from mosaik.machines.rows.store import Rows
-from mosaik.machines.values.cells import CellCodec, find_header
+from mosaik.machines.machine.cells import CellCodec, find_header
+from mosaik.machines.machine.evaluation.effects import decode_effects
+from mosaik.machines.machine.rows.collection import Cell, split_key
+from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, default_rows_of
 from mosaik.state.values import NoValue, StandIns
 

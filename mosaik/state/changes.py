@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mosaik.machines.calls import name_of
-from mosaik.machines.declarations.methods import NAME_FIELD
-from mosaik.machines.declarations.schedule import FireTimer, find_timer
-from mosaik.machines.evaluation.effects import Effects
-from mosaik.machines.rows.collection import Row
-from mosaik.machines.rows.store import DELETE, MOVE, PUT, Rows
-from mosaik.machines.values.cells import is_same_cell
+from mosaik.machines.machine.cells import is_same_cell
+from mosaik.machines.machine.declarations.methods import NAME_FIELD
+from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
+from mosaik.machines.machine.evaluation.effects import Effects
+from mosaik.machines.machine.rows.collection import Row
+from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
+from mosaik.machines.protocol.calls import name_of
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
 from mosaik.state.attributes import Attributes

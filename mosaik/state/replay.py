@@ -15,12 +15,12 @@ from typing import Any
 
 from mosaik.consensus import advance_metadata
 from mosaik.errors import GroupMismatch
-from mosaik.groups.runtime.machine.migration_parts import StagedParts
 from mosaik.groups.runtime.snapshots.contents import decode_sessions
-from mosaik.machines.evaluation.effects import Effects, decode_effects
-from mosaik.machines.evaluation.runner import SNAPSHOT_MARK
-from mosaik.machines.machine import Machine
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.machine.base import Machine
+from mosaik.machines.machine.evaluation.effects import Effects, decode_effects
+from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
+from mosaik.machines.machine.replication.migration_parts import StagedParts
+from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata, SnapshotRef
 from mosaik.primitives.session_header import command_of, split_effects

@@ -8,7 +8,7 @@ from enum import Enum
 from math import isfinite
 from typing import Any, Final
 
-from mosaik.machines.declarations.methods import NAME_FIELD
+from mosaik.machines.machine.declarations.methods import NAME_FIELD
 from mosaik.state.values import EnumMember, NoValue, Record
 
 _MAX_DEPTH: Final = 100

@@ -7,11 +7,11 @@ from typing import Any, Final, Generic, TypeVar, overload
 from mosaik.errors import ConfigError, GroupMismatch, Rejected, VersionNotInForce
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
-from mosaik.machines.calls import Returning, preview
-from mosaik.machines.declarations.schedule import FireTimer
-from mosaik.machines.evaluation.budget import Budget
-from mosaik.machines.isolation import Isolation
-from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.machines.machine.declarations.schedule import FireTimer
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.protocol.calls import Returning, preview
+from mosaik.machines.protocol.isolation import Isolation
+from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of

@@ -36,7 +36,7 @@ from mosaik.groups.clients.wire import Kind, Outcome, Reply, Request
 from mosaik.groups.credential import claims_codec
 from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
 from mosaik.machines import Counter
-from mosaik.machines.declarations.schedule import CancelTimer, FireTimer
+from mosaik.machines.machine.declarations.schedule import CancelTimer, FireTimer
 from mosaik.primitives import access
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.encoding.codec import Codec

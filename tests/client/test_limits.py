@@ -27,8 +27,8 @@ from mosaik.groups.clients.wire import (
     requests_codec,
 )
 from mosaik.machines import Counter, KeyValue, Map, StateMachine
-from mosaik.machines.events import EventRequest
 from mosaik.machines.key_value import Put, Transaction
+from mosaik.machines.protocol.events import EventRequest
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.peer import SecretKey

@@ -15,8 +15,8 @@ from mosaik.errors import QueryOffline
 from mosaik.groups.clients import connection
 from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import KeyValue
-from mosaik.machines.events import EventRequest
 from mosaik.machines.key_value import Get, Put
+from mosaik.machines.protocol.events import EventRequest
 from tests.client.processes import with_clients
 
 #: Each load takes longer than a TTL of 10 s at these bytes per second.

@@ -18,7 +18,7 @@ from mosaik.machines import ApplyContext
 from mosaik.machines.key_value import Delete, Get, Grant, Put, Renew, Transaction
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
-from mosaik.machines.state_machine import Timers
+from mosaik.machines.protocol.state_machine import Timers
 from mosaik.primitives.position import Cursor
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.node import SimNode

@@ -13,11 +13,11 @@ from mosaik.coordination import KV, Lock
 from mosaik.errors import MosaikError
 from mosaik.groups.clients.wire import Kind
 from mosaik.machines import ApplyContext, KeyValue
-from mosaik.machines.events import INTERNAL, EventRequest
 from mosaik.machines.key_value import requests as kv
 from mosaik.machines.key_value.leases import grant_key, lock_prefix
 from mosaik.machines.key_value.ranges import Range
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.protocol.events import INTERNAL, EventRequest
+from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.access import Caller
 from mosaik.primitives.encoding.annotations import class_in
 from mosaik.primitives.encoding.codec import Codec

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.machines.events import Event
+from mosaik.machines.protocol.events import Event
 from mosaik.primitives.ids import PeerId
 from mosaik.streams import Gap
 from tests.endurance import run, workload

@@ -12,7 +12,7 @@ from mosaik.client.connection import connect
 from mosaik.groups.clients import lanes, operator_protocol, wire
 from mosaik.groups.clients.outcome_codec import OutcomeCodec, results_codec
 from mosaik.machines import Counter
-from mosaik.machines.events import EventRequest
+from mosaik.machines.protocol.events import EventRequest
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
 from mosaik.transport import Link

@@ -22,7 +22,7 @@ from mosaik.config import Config
 from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Map
-from mosaik.machines.evaluation.effects import Effects, Status, encode_effects
+from mosaik.machines.machine.evaluation.effects import Effects, Status, encode_effects
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import (

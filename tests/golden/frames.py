@@ -22,7 +22,7 @@ from mosaik.groups.clients.lanes import Lanes
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter, KeyValue, Map
-from mosaik.machines.events import Item
+from mosaik.machines.protocol.events import Item
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey

@@ -21,7 +21,7 @@ import mosaik
 from mosaik.collections.replica import queue, table, vector
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
-from mosaik.machines.evaluation.effects import Effects
+from mosaik.machines.machine.evaluation.effects import Effects
 from mosaik.machines.values import classes
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.storage.store.format.metadata import RecordCodec

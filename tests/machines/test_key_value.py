@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from mosaik import Cursor
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, Rejected
 from mosaik.machines import ApplyContext, KeyValue
-from mosaik.machines.events import EventHistory, EventRequest
 from mosaik.machines.key_value import (
     Acquire,
     Compare,
@@ -30,6 +29,7 @@ from mosaik.machines.key_value import (
 )
 from mosaik.machines.key_value.requests import Checkpoint, Withdraw
 from mosaik.machines.key_value.sorted_items import SortedItems
+from mosaik.machines.protocol.events import EventHistory, EventRequest
 from mosaik.primitives.encoding.codec import Codec
 
 KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])

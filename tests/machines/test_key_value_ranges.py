@@ -14,7 +14,6 @@ from mosaik import Cursor
 from mosaik.coordination import Key
 from mosaik.coordination.ranges import finish_outcome, finish_page
 from mosaik.machines import ApplyContext, KeyValue
-from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, EventRequest
 from mosaik.machines.key_value import (
     Acquire,
     Compact,
@@ -40,7 +39,8 @@ from mosaik.machines.key_value import (
     sorted_items,
     transactions,
 )
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.protocol.events import INTERNAL, MAX_PAGE_BYTES, EventRequest
+from mosaik.machines.protocol.state_machine import internals_of
 from tests.machines.test_key_value import apply, query
 
 RAW = st.lists(

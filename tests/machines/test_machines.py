@@ -12,7 +12,7 @@ import pytest
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp
-from mosaik.machines.state_machine import StateMachine, internals_of
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 

@@ -19,8 +19,8 @@ from mosaik.coordination import KV
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.status.problems import CATALOG
 from mosaik.machines import Counter
-from mosaik.machines.events import EventRequest
 from mosaik.machines.key_value import KeyValue
+from mosaik.machines.protocol.events import EventRequest
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.primitives.entry import HEADER_SIZE
 from tests.docs.pages import DOCS, ROOT

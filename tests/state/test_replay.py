@@ -17,7 +17,7 @@ from mosaik.cli import main
 from mosaik.groups.runtime.machine.executors.base import Executor
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.machines import ApplyContext
-from mosaik.machines.evaluation import parts
+from mosaik.machines.machine.evaluation import parts
 from mosaik.state import EnumMember, NoValue, Record, StateReader, changes
 from mosaik.state.attributes import Attributes
 from mosaik.state.replay import Replay

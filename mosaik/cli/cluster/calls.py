@@ -12,8 +12,8 @@ from mosaik.cli.cluster.values import format_value
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.machines import StateMachine
-from mosaik.machines.calls import name_of
-from mosaik.machines.declarations.schedule import TIMER_COMMANDS
+from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
+from mosaik.machines.protocol.calls import name_of
 from mosaik.primitives.encoding.annotations import (
     bare_type,
     bound_fields,

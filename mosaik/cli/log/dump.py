@@ -25,8 +25,8 @@ from mosaik.cli.options import (
 from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.errors import CodecError, Rejected
-from mosaik.machines.calls import preview, text_of
-from mosaik.machines.evaluation.effects import Effects, Status, decode_effects
+from mosaik.machines.machine.evaluation.effects import Effects, Status, decode_effects
+from mosaik.machines.protocol.calls import preview, text_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.stream import Reader, unpack
 from mosaik.primitives.entry import Entry, EntryKind

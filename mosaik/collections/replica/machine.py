@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 import msgspec
 
 from mosaik.errors import CodecError
-from mosaik.machines.state_machine import ApplyContext, Hasher, StateMachine
+from mosaik.machines.protocol.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest

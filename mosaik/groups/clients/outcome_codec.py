@@ -8,7 +8,7 @@ from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.groups.encoded_result import EncodedResult
-from mosaik.machines.state_machine import StateMachine, internals_of, result_codec_of
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of, result_codec_of
 from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.machines.values.unknown import mark_literals
 from mosaik.primitives.encoding.codec import Codec, PlainCodec

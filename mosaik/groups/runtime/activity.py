@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from mosaik.errors import MosaikError
-from mosaik.machines.calls import name_of
+from mosaik.machines.protocol.calls import name_of
 from mosaik.primitives.ids import Digest
 
 log = logging.getLogger("mosaik.groups")

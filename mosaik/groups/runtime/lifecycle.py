@@ -83,7 +83,7 @@ from mosaik.groups.runtime.snapshots.resume import (
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.membership import Role
 from mosaik.storage import GroupLog

@@ -32,8 +32,8 @@ from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
-from mosaik.machines.isolation import ignored_settings
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.protocol.isolation import ignored_settings
+from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import LOG_FORMAT, HardState, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.run import runs_of

@@ -23,7 +23,7 @@ from mosaik.groups.runtime.activity import Activity
 from mosaik.groups.runtime.log.io import LogIO
 from mosaik.groups.runtime.state import GroupState, StatePublisher
 from mosaik.groups.runtime.turns import Turns
-from mosaik.machines.isolation import Isolation
+from mosaik.machines.protocol.isolation import Isolation
 from mosaik.primitives.ids import PeerId
 
 log = logging.getLogger("mosaik.groups")

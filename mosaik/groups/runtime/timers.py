@@ -7,10 +7,10 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.machines.declarations.methods import name_in
-from mosaik.machines.declarations.schedule import CancelTimer, check_timer_key
-from mosaik.machines.evaluation.runner import Runner
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.machine.declarations.methods import name_in
+from mosaik.machines.machine.declarations.schedule import CancelTimer, check_timer_key
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.protocol.state_machine import internals_of
 
 _MAX_LISTED: Final = 1000
 

@@ -25,7 +25,7 @@ from mosaik.groups.status.reports import (
     TransferReport,
 )
 from mosaik.machines.key_value import KeyValue
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration

@@ -1,10 +1,5 @@
 """The `KeyValue` machine, with its commands, queries and results."""
 
-from mosaik.machines.events import Item as Item
-from mosaik.machines.key_value.keys import in_range as in_range
-from mosaik.machines.key_value.keys import key_from_bytes as key_from_bytes
-from mosaik.machines.key_value.keys import key_to_bytes as key_to_bytes
-from mosaik.machines.key_value.keys import prefix_range as prefix_range
 from mosaik.machines.key_value.machine import KeyValue as KeyValue
 from mosaik.machines.key_value.ranges import Page as Page
 from mosaik.machines.key_value.ranges import Range as Range
@@ -39,3 +34,8 @@ from mosaik.machines.key_value.results import LeaseInfo as LeaseInfo
 from mosaik.machines.key_value.results import LockState as LockState
 from mosaik.machines.key_value.results import Outcome as Outcome
 from mosaik.machines.key_value.results import Usage as Usage
+from mosaik.machines.protocol.events import Item as Item
+from mosaik.machines.protocol.keys import in_range as in_range
+from mosaik.machines.protocol.keys import key_from_bytes as key_from_bytes
+from mosaik.machines.protocol.keys import key_to_bytes as key_to_bytes
+from mosaik.machines.protocol.keys import prefix_range as prefix_range

@@ -16,7 +16,6 @@ from itertools import pairwise
 from typing import Final
 
 from mosaik.errors import Rejected
-from mosaik.machines.key_value.keys import sort_key
 from mosaik.machines.key_value.requests import (
     BeginImport,
     Checkpoint,
@@ -29,7 +28,8 @@ from mosaik.machines.key_value.requests import (
 )
 from mosaik.machines.key_value.results import KeyValueRejected
 from mosaik.machines.key_value.store import Store
-from mosaik.machines.state_machine import ApplyContext
+from mosaik.machines.protocol.keys import sort_key
+from mosaik.machines.protocol.state_machine import ApplyContext
 
 _SERVED_MEANWHILE: Final = (ImportRequest, GetUsage, SetQuota, Checkpoint, Expire)
 

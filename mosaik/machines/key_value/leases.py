@@ -42,7 +42,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from mosaik.machines.events import INTERNAL, MAX_PAGE_BYTES, Event, EventHistory
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
 from mosaik.machines.key_value.requests import Acquire, Checkpoint, Expire, ImportedLease
 from mosaik.machines.key_value.results import (
@@ -54,7 +53,8 @@ from mosaik.machines.key_value.results import (
     LeaseRecord,
     LockState,
 )
-from mosaik.machines.state_machine import ApplyContext, Timers
+from mosaik.machines.protocol.events import INTERNAL, MAX_PAGE_BYTES, Event, EventHistory
+from mosaik.machines.protocol.state_machine import ApplyContext, Timers
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.position import Cursor
 

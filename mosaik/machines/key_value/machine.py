@@ -6,7 +6,6 @@ from typing import Any, Final, assert_never
 
 from blake3 import blake3
 
-from mosaik.machines.events import MIN_HISTORY_BYTES, EventHistory, Item
 from mosaik.machines.key_value import imports
 from mosaik.machines.key_value.permissions import authorize, require_owner
 from mosaik.machines.key_value.ranges import Page, Range
@@ -54,7 +53,8 @@ from mosaik.machines.key_value.results import (
 )
 from mosaik.machines.key_value.store import Store
 from mosaik.machines.key_value.transactions import apply_put, apply_transaction, check_put
-from mosaik.machines.state_machine import (
+from mosaik.machines.protocol.events import MIN_HISTORY_BYTES, EventHistory, Item
+from mosaik.machines.protocol.state_machine import (
     ApplyContext,
     Hasher,
     Internals,

@@ -7,12 +7,12 @@ list is refused to a caller with prefixes. `require_owner` runs on every replica
 from typing import Final
 
 from mosaik.errors import PermissionDenied
-from mosaik.machines.events import INTERNAL, EventRequest
 from mosaik.machines.key_value import requests
-from mosaik.machines.key_value.keys import bounds_of, key_from_bytes, key_to_bytes, prefix_range
 from mosaik.machines.key_value.leases import IMPORTED, LeaseTable
 from mosaik.machines.key_value.ranges import Range
 from mosaik.machines.key_value.store import Store
+from mosaik.machines.protocol.events import INTERNAL, EventRequest
+from mosaik.machines.protocol.keys import bounds_of, key_from_bytes, key_to_bytes, prefix_range
 from mosaik.primitives.access import Caller
 
 #: The requests that neither name nor return a key. None stands for the closing of a session.

@@ -7,8 +7,8 @@ from typing import Literal
 import msgspec
 
 from mosaik.errors import Rejected
-from mosaik.machines.events import Item
 from mosaik.machines.key_value.ranges import Page
+from mosaik.machines.protocol.events import Item
 
 Reason = Literal[
     "compacted",

@@ -7,8 +7,6 @@ from typing import Final
 
 import msgspec
 
-from mosaik.machines.events import Event, EventHistory, Item, StoredEvent
-from mosaik.machines.key_value.keys import bounds_of, sort_key
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
 from mosaik.machines.key_value.ranges import Page
@@ -28,6 +26,8 @@ from mosaik.machines.key_value.results import (
     Usage,
 )
 from mosaik.machines.key_value.sorted_items import SortedItems
+from mosaik.machines.protocol.events import Event, EventHistory, Item, StoredEvent
+from mosaik.machines.protocol.keys import bounds_of, sort_key
 from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 

@@ -26,7 +26,7 @@ from typing import Any, Final, TypeGuard, get_origin
 
 import msgspec
 
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.machines.values.shapes import FIELDS_SET
 from mosaik.primitives.encoding.records import CACHED_HASH, fields_of, is_model
 

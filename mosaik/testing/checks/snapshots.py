@@ -8,9 +8,9 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from mosaik.errors import Rejected
-from mosaik.machines.evaluation.budget import Budget
-from mosaik.machines.isolation import Isolation
-from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.protocol.isolation import Isolation
+from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of

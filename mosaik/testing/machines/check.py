@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from mosaik.errors import ConfigError
-from mosaik.machines.calls import Command, Query
-from mosaik.machines.machine import Machine
+from mosaik.machines.machine.base import Machine
+from mosaik.machines.protocol.calls import Command, Query
 
 M = TypeVar("M", bound=Machine)
 

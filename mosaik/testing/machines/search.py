@@ -27,9 +27,9 @@ from hypothesis.errors import Flaky, HypothesisException
 from mosaik._system.cpu_timer import cpu_timer
 from mosaik.errors import MosaikError, Rejected
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.machines.calls import Command, Query
-from mosaik.machines.declarations.schedule import TIMER_COMMANDS
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
+from mosaik.machines.protocol.calls import Command, Query
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.annotations import class_in, union_members
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.testing.harness import MachineHarness

@@ -24,7 +24,7 @@ from mosaik.client import Client
 from mosaik.errors import ConfigError
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.key import GroupKey
-from mosaik.machines.factory import create_machine
+from mosaik.machines.protocol.factory import create_machine
 from mosaik.primitives.ids import PeerId
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference

@@ -15,7 +15,7 @@ from mosaik.coordination import watch
 from mosaik.errors import CodecError, ConfigError, GroupMismatch, StorageMismatch
 from mosaik.groups.runtime import old_log
 from mosaik.machines import Counter
-from mosaik.machines.evaluation.old_snapshot import convert
+from mosaik.machines.machine.evaluation.old_snapshot import convert
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.state import StateReader
 from mosaik.storage.backup.format import check_backup

@@ -18,7 +18,7 @@ import pytest
 
 from mosaik import Machine, Rejected, Retired, Since, Table, command, query
 from mosaik.errors import CodecError, CommandFailed, ConfigError, GroupMismatch, Offline
-from mosaik.machines.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.testing import MachineHarness
 from tests.client.member import member
 from tests.groups.upgrades.support import Nodes

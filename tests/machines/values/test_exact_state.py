@@ -22,11 +22,11 @@ import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.state_machine import internals_of
+from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
-from tests.machines.test_declared_state import digest
+from tests.machines.machine.test_declared_state import digest
 from tests.machines.values.everyday import Declared, Node, Plan, Price, Stock, Ticket, describe
 
 

@@ -18,7 +18,7 @@ from mosaik import (
     query,
 )
 from mosaik.machines.values.result_codec import ResultCodec
-from tests.machines.test_machine import Booking, Guest, Seats, Taken
+from tests.machines.machine.test_machine import Booking, Guest, Seats, Taken
 
 KEY = GroupKey.generate()
 CONFIG = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)

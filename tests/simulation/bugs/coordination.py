@@ -16,10 +16,10 @@ from mosaik.coordination import Lease
 from mosaik.coordination.target import Target
 from mosaik.groups.clients.wire import Kind, Replies
 from mosaik.groups.runtime.machine.host import LeaderClock
-from mosaik.machines.events import EventHistory, EventPage, EventRequest
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.results import LeaseRecord
-from mosaik.machines.state_machine import Timers
+from mosaik.machines.protocol.events import EventHistory, EventPage, EventRequest
+from mosaik.machines.protocol.state_machine import Timers
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug
 

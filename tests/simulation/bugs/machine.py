@@ -11,14 +11,14 @@ from msgspec.structs import replace
 
 from mosaik.consensus import Consensus, Submit
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.leader.evaluator import Evaluator
-from mosaik.groups.runtime.machine.leader.owner import MachineLeader
-from mosaik.groups.runtime.machine.leader.tip import Tip
-from mosaik.groups.runtime.machine.migration_parts import StagedParts
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
-from mosaik.machines.evaluation.runner import Runner
-from mosaik.machines.evaluation.transaction import Workspace
-from mosaik.machines.rows.store import Rows
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.transaction import Workspace
+from mosaik.machines.machine.replication.leader.evaluator import Evaluator
+from mosaik.machines.machine.replication.leader.owner import MachineLeader
+from mosaik.machines.machine.replication.leader.tip import Tip
+from mosaik.machines.machine.replication.migration_parts import StagedParts
+from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.entry import EntryKind
 from tests.planting import edits, skips
 from tests.simulation import Property, Scenario

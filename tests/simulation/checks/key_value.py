@@ -17,7 +17,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from mosaik.machines.events import Event, EventHistory, EventRequest
+from mosaik.machines.protocol.events import Event, EventHistory, EventRequest
 from mosaik.primitives.position import Cursor
 from tests.simulation.checks.violation import Property
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.machines.declarations.methods import NAME_FIELD
+from mosaik.machines.machine.declarations.methods import NAME_FIELD
 from mosaik.primitives.access import access_codec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata

@@ -27,7 +27,7 @@ from mosaik.errors import (
     Rejected,
 )
 from mosaik.groups import Consistency, Group
-from mosaik.machines.events import EventRequest
+from mosaik.machines.protocol.events import EventRequest
 from mosaik.primitives.access import Access
 from mosaik.primitives.position import Applied
 from tests.simulation.checks import Property

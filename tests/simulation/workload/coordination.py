@@ -31,7 +31,6 @@ from mosaik.errors import (
     QueryOffline,
 )
 from mosaik.groups import Consistency
-from mosaik.machines.events import EventPage, EventRequest, Follower
 from mosaik.machines.key_value import (
     Acquire,
     Delete,
@@ -42,6 +41,7 @@ from mosaik.machines.key_value import (
     Renew,
     Transaction,
 )
+from mosaik.machines.protocol.events import EventPage, EventRequest, Follower
 from mosaik.primitives.position import Applied, Cursor
 from mosaik.testing.linearizability import History, Vacuous, check_linearizable
 from tests.simulation.checks import Property

@@ -15,10 +15,10 @@ from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.executors.columns import Commands
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord
-from mosaik.groups.runtime.machine.leader import evaluator, tip
 from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.machines.evaluation import parts
-from mosaik.machines.rows.store import Rows
+from mosaik.machines.machine.evaluation import parts
+from mosaik.machines.machine.replication.leader import evaluator, tip
+from mosaik.machines.machine.rows.store import Rows
 from tests.simulation.checks import MonitoredNode, Property
 from tests.simulation.world.box_office import BoxOffice
 from tests.simulation.world.context import RunContext

@@ -26,7 +26,7 @@ from mosaik.groups._host import HostNode
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.log.repair_fetch import EntriesCallback
 from mosaik.groups.runtime.log.storage_choice import StorageChoice, require_durable_identity
-from mosaik.machines import StateMachine
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry

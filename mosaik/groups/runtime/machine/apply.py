@@ -39,15 +39,15 @@ from mosaik.errors import ApplyError, GroupMismatch
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.executors.base import Executor
 from mosaik.groups.runtime.machine.executors.columns import Commands, to_columns
-from mosaik.groups.runtime.machine.executors.effects import EffectsExecutor
 from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
 from mosaik.groups.runtime.machine.idempotency import limits_after
-from mosaik.groups.runtime.machine.migration_parts import StagedParts
 from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
-from mosaik.machines.isolation import Isolation
-from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.machines.machine.replication.executor import EffectsExecutor
+from mosaik.machines.machine.replication.migration_parts import StagedParts
+from mosaik.machines.protocol.isolation import Isolation
+from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.entry import HEADER_SIZE, Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of

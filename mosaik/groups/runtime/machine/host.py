@@ -11,12 +11,12 @@ from mosaik.consensus import Submit
 from mosaik.errors import GroupTerminated, Offline
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.leader.owner import MachineLeader
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.port import CorePort, Reply
-from mosaik.machines.evaluation.budget import Budget
-from mosaik.machines.state_machine import Timers, internals_of
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.replication.leader.owner import MachineLeader
+from mosaik.machines.protocol.state_machine import Timers, internals_of
 
 #: The most timers to start in one turn of the event loop, after this node has become the leader.
 _STARTS_PER_TURN: Final = 500

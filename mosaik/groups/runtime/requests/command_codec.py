@@ -6,11 +6,11 @@ from typing import Any, Final
 from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge
-from mosaik.machines.calls import Command, describe_misuse, preview
-from mosaik.machines.declarations.methods import NAME_FIELD
-from mosaik.machines.evaluation.effects import MAX_COMMAND_BYTES
-from mosaik.machines.machine import Machine
-from mosaik.machines.state_machine import StateMachine
+from mosaik.machines.machine.base import Machine
+from mosaik.machines.machine.declarations.methods import NAME_FIELD
+from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
+from mosaik.machines.protocol.calls import Command, describe_misuse, preview
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.type_info import bounded_structs, has_bounded_depth

@@ -37,7 +37,7 @@ from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import SnapshotPoint, StateDigest
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.machines.state_machine import Hasher, StateMachine, internals_of
+from mosaik.machines.protocol.state_machine import Hasher, StateMachine, internals_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
 

@@ -14,7 +14,7 @@ from mosaik.groups.runtime.machine.executors.columns import Commands
 from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
-from mosaik.machines import ApplyContext, KeyValue, events
+from mosaik.machines import ApplyContext, KeyValue
 from mosaik.machines.key_value import Put
 from mosaik.machines.key_value import machine as key_value
 from mosaik.machines.key_value.requests import (
@@ -29,7 +29,8 @@ from mosaik.machines.key_value.requests import (
 )
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.machines.key_value.store import Store
-from mosaik.machines.state_machine import Internals, internals_of
+from mosaik.machines.protocol import events
+from mosaik.machines.protocol.state_machine import Internals, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionId
 from tests.planting import edits

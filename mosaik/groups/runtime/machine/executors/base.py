@@ -11,7 +11,7 @@ from typing import Any
 from mosaik.errors import ApplyError, CodecError, VersionNotInForce
 from mosaik.groups.runtime.machine.executors.columns import Commands
 from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.machines.state_machine import ApplyContext
+from mosaik.machines.protocol.state_machine import ApplyContext
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import (
     SessionHeader,

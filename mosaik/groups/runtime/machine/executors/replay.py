@@ -14,9 +14,9 @@ from mosaik.groups.runtime.machine.executors.base import Executor
 from mosaik.groups.runtime.machine.executors.columns import Commands
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
-from mosaik.machines.calls import preview, text_of
-from mosaik.machines.isolation import Isolation
-from mosaik.machines.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.machines.protocol.calls import preview, text_of
+from mosaik.machines.protocol.isolation import Isolation
+from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.encoding.codec import Codec

@@ -9,7 +9,7 @@ nothing else can still be merged into another.
 
 A record takes effect when it is *applied*, so it is never lost by a truncation. The applier first
 checks that the local code implements it (`MachineCode`), and then migrates a `StateMachine`. A `Machine` is
-migrated by the leader alone; see `mosaik.groups.runtime.machine.leader.migration`.
+migrated by the leader alone; see `mosaik.machines.machine.replication.leader.migration`.
 
 A `Machine` replays no command, so its code must fit only the newest record. While it differs from an earlier
 one, the node applies the log but runs no command or query. It stops if it catches up in that state.

@@ -38,9 +38,9 @@ from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.leader.evaluator import Evaluator
 from mosaik.groups.runtime.port import CorePort, Reply
-from mosaik.machines.state_machine import StateMachine, internals_of
+from mosaik.machines.machine.replication.leader.evaluator import Evaluator
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind

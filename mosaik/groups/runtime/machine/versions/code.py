@@ -12,7 +12,7 @@ from mosaik.errors import (
     VersionNotInForce,
 )
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.machines.state_machine import StateMachine, internals_of
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.hard_state import LOG_FORMAT
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,

@@ -1,0 +1,387 @@
+"""`Machine`: a state machine that is written as a plain class with typed methods."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from inspect import getattr_static
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
+
+from blake3 import blake3
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine.declarations.annotations import remember_scope
+from mosaik.machines.machine.declarations.definition import Definition, declare_methods, is_mutable
+from mosaik.machines.machine.declarations.emitter import encode_event, is_event_chunk
+from mosaik.machines.machine.declarations.schedule import TimerChanges
+from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.machines.machine.views.access import changed_by_query
+from mosaik.machines.protocol.calls import Command, Query, describe_misuse
+from mosaik.machines.protocol.context import ApplyContext, MachineContext
+from mosaik.machines.protocol.state_machine import Hasher, Internals, StateMachine
+from mosaik.machines.values.copying import copy_value
+from mosaik.primitives.ids import Digest
+
+_SIGNATURE: Final = Digest("mosaik.Machine")
+#: The members of `StateMachine` that would bypass the rows.
+_FINAL: Final = ("apply", "apply_batch", "last_applied", "reset", "restore", "snapshot")
+
+
+class Machine(StateMachine[Command[Any], Query[Any], Any]):
+    """A state machine whose commands and queries are methods, and whose state is attributes.
+
+    ```python
+    class Seats(Machine, name="seats"):
+        taken: dict[str, str] = {}
+
+        @command
+        def reserve(self, seat: str, who: str) -> int:
+            if seat in self.taken:
+                raise Rejected(f"{seat} is taken")
+            self.taken[seat] = who
+            return len(self.taken)
+    ```
+
+    On the class, `Seats.reserve("A1", "ann")` builds a command for `Group.execute`. On an instance, it
+    is the plain method. Callers receive copies of results, never the machine's own objects.
+
+    Every annotated attribute that is not `ClassVar` or `Final` is state. Each instance gets its own
+    copy of the default. Only the leader runs a command, and the log holds the rows that it changed. A
+    `dict`, `set`, `deque` or `Table` has a row per element, and any other attribute is one row. A command
+    that raises changes nothing. It may use clocks and random values, but must not block or do I/O,
+    because it may run again after a change of leader. For state that cannot be declared, write a
+    `StateMachine`.
+
+    Once an instance has joined a group, its attributes are copies of the applied state outside commands
+    and queries, and cannot be assigned.
+
+    The class statement takes two keywords, and a subclass inherits both:
+
+    * `name` identifies the machine and is part of the group id. Only a base class may omit it.
+    * `version` is the newest version that the class implements. It starts at 1.
+
+    A generic machine gets its types from a subscript, as in `Cache[str, int]()`, or from a subclass.
+
+    Raises:
+        ConfigError: When the class is defined, if a declaration is invalid. When it is instantiated,
+            if it has no name or a type argument is not supported.
+    """
+
+    __name: ClassVar[str] = ""
+    __version: ClassVar[int] = 1
+    __definition: Definition
+    _mosaik_runner: Runner
+
+    def __init_subclass__(
+        cls, *, name: str | None = None, version: int | None = None, **options: Any
+    ) -> None:
+        super().__init_subclass__(**options)
+        if name is not None:
+            if type(name) is not str or not name:
+                raise ConfigError(f"{cls.__name__}: name must be a non-empty string, not {name!r}")
+            cls.__name = name
+        if version is not None:
+            if type(version) is not int or version < 1:
+                raise ConfigError(
+                    f"{cls.__name__}: version must be an integer from 1, not {version!r}"
+                )
+            cls.__version = version
+        remember_scope(cls)
+        declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
+        for member in _FINAL:
+            if getattr(cls, member) is not getattr(Machine, member):
+                raise ConfigError(
+                    f"{cls.__name__} overrides {member}, but mosaik keeps the state of a Machine. "
+                    "Declare the state as attributes, or derive the class from StateMachine"
+                )
+        cls.__definition = cls.__define(())
+        for each, attribute in cls.__definition.state.attributes.items():
+            default = getattr_static(cls, each, attribute.initial())
+            if not isinstance(default, StateDescriptor):
+                setattr(cls, each, StateDescriptor(each, default))
+        cls.__definition.require_no_later_fields()
+        for base in cls.__bases__:
+            is_generic = bool(getattr(base, "__parameters__", ()))
+            if issubclass(base, Machine) and base.__name == cls.__name != "" and not is_generic:
+                cls.__definition.require_extension_of(base.__definition)
+
+    @classmethod
+    @lru_cache(maxsize=64)  # A caller may subscript the class for each command.
+    def __define(cls, types: tuple[Any, ...]) -> Definition:
+        bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
+        return Definition(cls, bases, cls.__version, types)
+
+    if not TYPE_CHECKING:
+
+        def __class_getitem__(cls, types: Any) -> Any:
+            alias = super().__class_getitem__(types)
+            # Refuse unsupported types now: `typing` would hide the error of `__specialize`.
+            cls.__define(get_args(alias))
+            return alias
+
+    def __specialize(self, types: tuple[Any, ...]) -> None:
+        """Start again, in the empty state, with these type arguments."""
+        definition = self.__define(types)
+        vars(self).update(_Machine__types=types, _Machine__definition=definition)
+        vars(self)[RUNNER] = Runner(self, definition)
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        # The state is created here, so that a subclass need not call `__init__`.
+        if not cls.__name:
+            raise ConfigError(
+                f'{cls.__name__} has no name; declare it as `class {cls.__name__}(Machine, name="...")`'
+            )
+        self = super().__new__(cls)
+        vars(self)[RUNNER] = Runner(self, cls.__definition)
+        return self
+
+    def __init__(self) -> None:
+        """Take no arguments. A subclass may take its settings."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the settings, the attributes, and under one further name the timers and events."""
+        runner = self._mosaik_runner
+        state = {name: runner.peek(name) for name in self.__definition.state.attributes}
+        settings = {name: it for name, it in vars(self).items() if it is not self.__definition}
+        return {**settings, **state, RUNNER: runner.internal_chunks()}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        if types := state.get("_Machine__types"):
+            self.__specialize(types)
+        self.restore(state[RUNNER])
+        for name, value in state.items():
+            if name in self.__definition.state.attributes:
+                self._mosaik_runner.set(name, value)
+            elif name != RUNNER:
+                vars(self)[name] = value
+
+    if not TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            if name in self.__definition.state.attributes:
+                self._mosaik_runner.set(name, value)
+            elif name == "__orig_class__":
+                # `Cache[str, int]()` assigns this after `__init__`.
+                self.__specialize(get_args(value))
+            else:
+                self.__set_undeclared(name, value)
+
+    def __set_undeclared(self, name: str, value: Any) -> None:  # pyright: ignore[reportUnusedFunction]  # see above
+        cls = type(self)
+        is_lost = self._mosaik_runner.current.transaction is not None or is_mutable(value)
+        if is_lost and not isinstance(getattr(cls, name, None), property):
+            raise ConfigError(
+                f"{cls.__name__}.{name} is not declared, so snapshots would omit it. Declare it in the "
+                f"class body as `{name}: TYPE = DEFAULT`. If it is a setting, assign an immutable "
+                "value in __init__"
+            )
+        if not is_lost:
+            self._mosaik_runner.settings.expect(name, value)
+        object.__setattr__(self, name, value)
+
+    @property
+    def context(self) -> MachineContext:
+        """The log position, log time and machine version of the command that is running.
+
+        A query gets the last applied position, and this node's estimate of the current log time. That
+        advances in an idle group too, and is never before the time of an applied command.
+
+        Raises:
+            ConfigError: Neither a command nor a query is running.
+        """
+        runner = self._mosaik_runner
+        if (transaction := runner.current.transaction) is None:
+            raise self.__outside_command("context")
+        if transaction.context is None:
+            if runner.query_context is None:
+                raise self.__outside_command("context")
+            transaction.context = runner.query_context()
+        cursor, time_ms, group, _, version, caller = transaction.context
+        return MachineContext(cursor, time_ms, group, version, caller)
+
+    def __outside_command(self, member: str) -> ConfigError:
+        return ConfigError(
+            f"{type(self).__name__}.{member} works only while a command is applied. In a test, "
+            "run the command through mosaik.testing.MachineHarness"
+        )
+
+    def __require_command(self, member: str) -> Transaction:
+        if (transaction := self._mosaik_runner.current.transaction) is None:
+            raise self.__outside_command(member)
+        if transaction.access.is_query:
+            raise changed_by_query(f"called {type(self).__name__}.{member}")
+        transaction.access.check()
+        return transaction
+
+    def __timers(self, member: str) -> TimerChanges:
+        transaction = self.__require_command(member)
+        if transaction.timers is None:
+            transaction.timers = TimerChanges(transaction.access.rows)
+        return transaction.timers
+
+    def schedule(self, command: Command[Any], *, after: float, key: str) -> None:
+        """From a command, start a timer that runs another command later.
+
+        Timers are part of the state. Each fires once and never early, in the order of due time and
+        key. It is late while the group has no leader. If the calling command raises, no timer
+        changes. If the timer's command raises, the timer has still fired. Its result is discarded.
+
+        Args:
+            command: A command of this machine, such as ``Jobs.expire(job)``. It is encoded at once,
+                with its dicts and sets sorted.
+            after: The delay in seconds of log time, up to 1e10. Zero or less means as soon as possible.
+            key: The timer's name, of up to 1,024 characters. It replaces a timer with that key.
+
+        Raises:
+            CodecError: The command is not one of this machine.
+            ConfigError: No command is running, an argument is invalid, or all timers together
+                would exceed 128 MiB. Each takes 128 bytes besides its key and command.
+        """
+        timers, context = self.__timers("schedule()"), self.context
+        # The copy has real containers in place of views.
+        encoded = self.__definition.encode_scheduled(copy_value(command), context.version)
+        timers.start(key, encoded, context.time_ms, after)
+
+    def cancel(self, key: str) -> None:
+        """From a command, remove the timer with this key if there is one. See `schedule`.
+
+        Raises:
+            ConfigError: No command is running.
+        """
+        self.__timers("cancel()").stage(key, None)
+
+    def emit(self, key: str, value: object = None) -> None:
+        """Publish an event from a command. `mosaik.coordination.watch` delivers it.
+
+        The machine keeps its newest 100,000 events, or 4 MiB of them, also in snapshots. The events
+        of a command that raises are discarded.
+
+        Args:
+            key: The key by which watchers select the event, such as ``"seats/A1"``.
+            value: Any value that could be an argument of a command, or a container of such values. It is
+                encoded at once.
+
+        Raises:
+            CodecError: The event cannot be encoded.
+            ConfigError: No command is running.
+        """
+        self.__require_command("emit()").events.append(encode_event(key, value))
+
+    @property
+    def event_revision(self) -> int:
+        """The revision of the newest event. A query may return it, for a watch to start from.
+
+        In a command, it counts the events that the command has emitted so far.
+        """
+        if (transaction := self._mosaik_runner.current.transaction) is None:
+            return self._mosaik_runner.history.revision
+        return transaction.revision + len(transaction.events)
+
+    def migrate(self, version: int) -> None:
+        """Convert the state from `version - 1` to `version`. Optional.
+
+        The leader runs it on a worker thread, without a time limit, while commands wait. Its changes
+        appear together when the version comes into force. If it raises, the old version stays in force.
+        A new group starts with the state of version 1, and migrates it to each later version.
+        """
+
+    def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
+        """Invalidate the ids that an earlier cluster issued. Optional.
+
+        The leader runs it as it runs `migrate`, before the first command or query of a cluster. See
+        `StateMachine.on_new_cluster` for the arguments. An override need not call this method.
+        """
+
+    # -- the StateMachine interface -----------------------------------------------------------------
+
+    @property
+    def command_type(self) -> Any:
+        return self.__definition.command_type
+
+    @property
+    def query_type(self) -> Any:
+        return self.__definition.query_type
+
+    @property
+    def result_type(self) -> Any:
+        """A tuple of all result types, and of the state's types, whose values a result may hold."""
+        definition = self.__definition
+        handlers = (*definition.commands.values(), *definition.queries.values())
+        state = (each.of for each in definition.state.attributes.values())
+        return _tuple_of(Any, *(each.result_type for each in handlers), *state)
+
+    def signature(self) -> Digest:
+        """Return the digest of the machine's name. Override it to add settings that affect commands."""
+        return _SIGNATURE.derive(self.__name)
+
+    @property
+    def version(self) -> int:
+        return self.__version
+
+    def _mosaik_internals(self) -> Internals:
+        definition = self.__definition
+        return Internals(
+            definition.required_version,
+            definition.schema,
+            definition.result_type,
+            definition.state.default_fingerprints,
+            definition.describe_types,
+            self._mosaik_runner.history,
+            runner=self._mosaik_runner,
+            is_event_chunk=is_event_chunk,
+        )
+
+    def apply(self, command: Command[Any], context: ApplyContext) -> Any:
+        """Run a command and apply its effects, on an instance that has joined no group.
+
+        Raises:
+            ConfigError: The instance has joined a group, or a command is running.
+            Exception: What the command raised. It has changed nothing.
+        """
+        runner = self._mosaik_runner
+        if runner.query_context is not None or runner.current.transaction is not None:
+            raise ConfigError(
+                f"{type(self).__name__}.apply() would bypass the log. Pass the command to "
+                "execute() or, within a command, call its method"
+            )
+        return runner.execute(command, context)
+
+    def query(self, query: Query[Any]) -> Any:
+        handler = self.__definition.queries.get(type(query))
+        if handler is None:
+            remedy = describe_misuse(query, Query) or (
+                "build it from that class or, if the class was redefined, close the handle and open it again"
+            )
+            raise CodecError(f"{query!r} is not a query of {type(self).__name__}: {remedy}")
+        # The round trip checks the arguments, and converts them as it does for a remote client.
+        codec = self.__definition.query_codec
+        try:
+            decoded = codec.decode(codec.encode(query))
+        except CodecError as error:
+            reason = error.__cause__ or error
+            raise CodecError(
+                f"{query!r} is not a query of {type(self).__name__}: {reason}"
+            ) from error
+        return self._mosaik_runner.query(handler.run, decoded)
+
+    def reset(self) -> None:
+        """Give every declared attribute its default, and discard the events and timers."""
+        self._mosaik_runner.reset()
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Return the chunks of the rows, timers and events as they are now."""
+        return self._mosaik_runner.snapshot()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the state. Given an iterator, it leaves any further chunks in it."""
+        self._mosaik_runner.restore(chunks)
+
+    def state_digest(self) -> Hasher | None:
+        """Return a hasher for snapshots, whose bytes depend only on the log."""
+        return blake3()
+
+
+def _tuple_of(*types: Any) -> Any:
+    return tuple.__class_getitem__(types)

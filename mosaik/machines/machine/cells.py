@@ -1,0 +1,208 @@
+"""Convert between values and the cells in which rows hold them.
+
+Theory of operation
+-------------------
+None, a number or a text that MessagePack can hold is its own cell. Any other value becomes a MessagePack
+array, whose last item says how to read the others:
+
+* None: they are the tokens of `mosaik.machines.values.stream`.
+* The id of a header: they are the parts of one value, and all are atoms. Such a *flat* value needs no walk.
+
+A cell names each header by its id, a short hash, and the collection `HEADERS` has the headers. Unlike a
+serial number, a hash means the same in every fork of the rows. So nothing that is cached here can become
+wrong when a command is undone or a leader's entries are replaced.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from functools import lru_cache, partial
+from hashlib import blake2b
+from typing import Any, Final
+
+from mosaik.errors import CodecError
+from mosaik.machines.machine.rows.collection import Cell
+from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Change, Rows
+from mosaik.machines.values.classes import Classes, Layout, has_identity, remember
+from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue
+from mosaik.machines.values.stream import Reader, Writer, flat_shape, pack, unpack
+
+HEADERS: Final = "@headers"
+#: The limit for decoded values. Each counts with twice its cell and `_PART_BYTES` for each part.
+_CACHE_BYTES: Final = 96 << 20
+_PART_BYTES: Final = 64
+_ID_BYTES: Final = 8
+#: MessagePack's None, with which a cell ends unless it is flat.
+_NONE: Final = 0xC0
+
+#: A cell, the headers that it names, and the `id` of each object with identity in it.
+Encoded = tuple[Cell, Collection[bytes], Collection[int]]
+
+
+@lru_cache(maxsize=1024)
+def header_id(header: bytes) -> bytes:
+    """Return the name by which cells refer to a header."""
+    return blake2b(header, digest_size=_ID_BYTES).digest()
+
+
+def intern_headers(rows: Rows, headers: Iterable[bytes]) -> list[Change]:
+    """Return the changes that add those headers which the rows lack."""
+    known = rows.collections.get(HEADERS)
+    changes: list[Change] = []
+    for header in headers:
+        if known is None or known.get(header_id(header)) is None:
+            changes += [(PUT, HEADERS, header_id(header), None, header)]
+    return [(DEFINE, HEADERS, SORTED, None), *changes] if changes and known is None else changes
+
+
+def is_own_cell(value: Any) -> bool:
+    """Return True for a value that rows hold without encoding it."""
+    cls: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
+    if cls is str:
+        return bool(value.isascii() or value.encode(errors="ignore").decode() == value)
+    if cls is int:
+        return bool(-(2**63) <= value < 2**64)
+    return value is None or cls is float or cls is bool
+
+
+def is_same_cell(one: Cell, other: Cell) -> bool:
+    """Compare exactly: `0`, `False`, `0.0` and `-0.0` all differ."""
+    if type(one) is not type(other):
+        return False
+    return pack([one]) == pack([other]) if type(one) is float else one == other
+
+
+def has_same_header(cell: Any, other: Cell) -> bool:
+    """Return True if an encoded value is certainly flat, and has the header of another cell."""
+    return type(other) is bytes and cell[-1] != _NONE and other.endswith(cell[-_ID_BYTES:])
+
+
+class CellCodec:
+    """The encoder and decoder of one machine's cells. Several threads may use it.
+
+    Attributes:
+        immutable: Decoded values that nothing can modify, by their cells.
+        mutable_builders: What builds a flat mutable value from its parts, by the id of its header.
+        has_converted: Whether a cell was read that other code wrote in another shape. From then on, a
+            value that nobody modified may have other bytes than its cell.
+    """
+
+    def __init__(self, classes: Classes) -> None:
+        self._classes = classes
+        self.immutable: Final[dict[Cell, Any]] = {}
+        self.mutable_builders: Final[dict[bytes, Callable[[list[Any]], Any]]] = {}
+        #: Comparing a column with its copy is faster than looking up each cell.
+        self._columns: dict[tuple[Cell, bool], tuple[list[Cell], list[Any]]] = {}
+        self._cached_bytes = 0
+        self.has_converted = False
+        self._layouts: dict[bytes, Layout] = {}
+        #: For flat values: the function that builds one, and whether it is immutable, by header id.
+        self._builders: dict[bytes, tuple[Callable[[list[Any]], Any], bool]] = {}
+        #: The shape, the names, the header and its id, as of the last flat value of each class.
+        self._flat: dict[type, tuple[Shape, Names, bytes, bytes]] = {}
+
+    def encode(self, value: Any, path: str, check: Callable[[], None]) -> Encoded:
+        """Encode a value, and call `check` now and then. Errors extend `path` to the part at fault."""
+        cls = value.__class__
+        if cls in ATOMS:
+            return value if is_own_cell(value) else pack((value, None)), (), ()
+        if (flat := self._flat.get(cls)) is not None:
+            shape, expected, header, name = flat
+            try:
+                names, parts = shape.split(value)
+            except UnsupportedValue:  # The walk adds the path.
+                return self._walk(value, path, check)
+            if names == expected and ATOMS.issuperset(map(type, parts)):
+                return pack((*parts, name)), (header,), (id(value),) if has_identity(cls) else ()
+        return self._walk(value, path, check)
+
+    def _walk(self, value: Any, path: str, check: Callable[[], None]) -> Encoded:
+        writer = Writer(self._classes, name_header=header_id)
+        tokens: list[Any] = []
+        for batch in writer.tokens(value, path):
+            check()
+            tokens += batch
+        if ATOMS.issuperset(map(type, tokens[1:])):
+            (header,) = writer.headers
+            tokens.append(tokens.pop(0)[1])
+            shape = flat_shape(value.__class__)
+            if shape is not None and shape.cls not in self._classes.omitted:
+                names = self._classes.layout(header).names
+                self._flat[shape.cls] = shape, names, header, header_id(header)
+        else:
+            tokens.append(None)
+            self._flat.pop(value.__class__, None)
+        return pack(tokens), writer.headers, writer.numbers
+
+    def decode(self, cell: bytes, header_of: Callable[[bytes], bytes], keep: bool = False) -> Any:
+        """Return a new value. With `keep`, add it to `immutable` if it is."""
+        tokens = unpack(cell)
+        if (name := tokens.pop()) is None:
+            reader = Reader(self._classes, partial(self._layout, header_of))
+            value = reader.read(iter(tokens))
+            is_immutable = keep and all(map(_is_immutable, reader.layouts))
+        else:
+            build, is_immutable = self._builders.get(name) or self._builder(header_of, name)
+            value = build(tokens)
+        if keep and is_immutable:
+            self._reserve(2 * len(cell) + _PART_BYTES * (len(tokens) + 4))
+            self.immutable[cell] = value
+        return value
+
+    def cached(self, cells: list[Cell], exact: Iterable[Cell]) -> list[Any] | None:
+        """Return the values of a leaf's column if `immutable` has all of `exact`, their value cells."""
+        name = cells[0], exact is cells
+        old = self._columns.get(name)
+        if old is not None and old[0] == cells:
+            return old[1]
+        try:
+            values = [*map(self.immutable.__getitem__, exact)]
+        except (KeyError, TypeError):  # One is not cached, or is its own cell.
+            return None
+        self._columns[name] = cells.copy(), values
+        self._reserve(_PART_BYTES * (len(cells) - (len(old[0]) if old else -4)))
+        return values
+
+    def _reserve(self, size: int) -> None:
+        self._cached_bytes += size
+        if self._cached_bytes > _CACHE_BYTES:
+            self.immutable.clear()
+            self._columns.clear()
+            self._cached_bytes = size
+
+    def _layout(self, header_of: Callable[[bytes], bytes], name: bytes) -> Layout:
+        if (layout := self._layouts.get(name)) is None:
+            header = header_of(name)
+            layout = self._classes.layout(header)
+            if not self._classes.is_current(header):
+                self.has_converted = True
+            remember(self._layouts, name, layout)
+        return layout
+
+    def _builder(
+        self, header_of: Callable[[bytes], bytes], name: bytes
+    ) -> tuple[Callable[[list[Any]], Any], bool]:
+        layout = self._layout(header_of, name)
+
+        def read(parts: list[Any]) -> Any:
+            return Reader(self._classes, lambda _: layout).read(iter([(len(parts), name), *parts]))
+
+        is_direct = not (layout.added or layout.removed)
+        builder = layout.shape.builder(layout.names) if is_direct else read, _is_immutable(layout)
+        remember(self._builders, name, builder)
+        if is_direct and layout.shape.is_mutable:
+            remember(self.mutable_builders, name, builder[0])
+        return builder
+
+
+def find_header(rows: Rows, name: bytes) -> bytes:
+    """Return the header with an id."""
+    row = rows.collections[HEADERS].get(name)
+    if row is None or not isinstance(row[1], bytes):
+        raise CodecError(f"the rows lack the header {name.hex()}")
+    return row[1]
+
+
+def _is_immutable(layout: Layout) -> bool:
+    if layout.has_identity or layout.shape.is_mutable:
+        return False
+    has_private = getattr(layout.shape.cls, "__private_attributes__", None)
+    return not has_private and all(type(it.fixed_default()) in ATOMS for it in layout.added)

@@ -1,0 +1,323 @@
+"""Collect and check the commands, queries and state that the class of a `Machine` declares."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import (
+    Callable,
+    Collection,
+    Hashable,
+    MutableMapping,
+    MutableSequence,
+    MutableSet,
+)
+from functools import cached_property, reduce
+from itertools import chain
+from typing import Any, ClassVar, Final, NamedTuple
+
+import msgspec
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine.declarations.annotations import (
+    bind_variables,
+    evaluate,
+    require_supported,
+)
+from mosaik.machines.machine.declarations.methods import NAME_FIELD, Method
+from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
+from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
+from mosaik.machines.protocol.calls import Command, describe_misuse, preview
+from mosaik.machines.values.classes import (
+    key_bases,
+    kinds_within,
+    numbers_within,
+    require_storable_state,
+)
+from mosaik.machines.values.sets import stable_set_type
+from mosaik.machines.values.table import Table
+from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.depth import is_too_deep
+from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
+from mosaik.primitives.encoding.schema import describe_schema, required_version_of
+
+_CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
+
+
+class _Nothing(msgspec.Struct, tag="", tag_field=NAME_FIELD):
+    """The query type of a machine that declares none."""
+
+
+class Handler(NamedTuple):
+    """What a machine needs to run one command or query.
+
+    `run` takes a machine and a call. `arguments_version` returns the version that a call's arguments need;
+    it is None if that is always 1. The types have the machine's type arguments filled in.
+    """
+
+    method: Method
+    call_type: Any
+    result_type: Any
+    run: Callable[[Any, Any], Any]
+    arguments_version: Callable[[Any], int] | None
+
+
+def is_mutable(value: object) -> bool:
+    """Return True for a container or a record that a command could modify in place."""
+    is_open_record = is_record(type(value)) and not isinstance(value, Hashable)
+    return is_open_record or isinstance(value, MutableMapping | MutableSequence | MutableSet)
+
+
+def declare_methods(cls: type, reserved: Collection[str]) -> None:
+    """Check the body of a new class and declare its methods. `reserved` holds the names of `Machine`."""
+    annotations = inspect.get_annotations(cls)
+    for name, value in vars(cls).items():
+        where = f"{cls.__name__}.{name}"
+        inherited = next((vars(each)[name] for each in cls.__mro__[1:] if name in vars(each)), None)
+        overridden = inherited if isinstance(inherited, Method) else None
+        if isinstance(value, Method):
+            if name in reserved:
+                raise ConfigError(
+                    f"{where} would hide Machine.{name}. Rename the method; name={name!r} in its "
+                    "decorator keeps that name in the log"
+                )
+            value.declare(cls, name, overridden)
+        elif overridden is not None:
+            raise ConfigError(f"{where} overrides a command or query; repeat its decorator")
+        elif name in annotations and name in reserved:
+            raise ConfigError(f"{where} would hide Machine.{name}; rename the attribute")
+        elif name not in annotations and is_mutable(value) and not name.startswith("__"):
+            raise ConfigError(
+                f"{where} has no annotation, so snapshots would omit it. Annotate it with its type "
+                "to make it state, or with ClassVar if it is a constant"
+            )
+
+
+def _require_uncached(member: object, where: str) -> None:
+    """Refuse a member that `functools` caches. Applying or undoing a command cannot clear the cache."""
+    function = member.fget if isinstance(member, property) else member
+    if isinstance(function, cached_property) or hasattr(type(function), "cache_clear"):
+        raise ConfigError(
+            f"{where} caches its result, which would go stale when another member runs a command, "
+            "or a command is undone. Make it a plain property or method. If it does not depend on "
+            "the state, assign it in __init__ or make it a staticmethod"
+        )
+
+
+class Definition:
+    """Everything that is derived from a machine's class and its type `arguments`.
+
+    `bases` are the class and those of its bases that may declare something, in resolution order.
+    `commands` and `queries` have the handlers by the class of their calls. An invalid declaration raises
+    `ConfigError`.
+    """
+
+    def __init__(
+        self, cls: type, bases: list[type], version: int, arguments: tuple[Any, ...] = ()
+    ) -> None:
+        self._bindings = bind_variables(cls, arguments)
+        self._name = cls.__name__
+        self._version = version
+        self.commands: Final[dict[type, Handler]] = {}
+        self.queries: Final[dict[type, Handler]] = {}
+        members = {name: each for base in reversed(bases) for name, each in vars(base).items()}
+        names: dict[str, str] = {}
+        for attribute, method in members.items():
+            _require_uncached(method, f"{self._name}.{attribute}")
+            if not isinstance(method, Method):
+                continue
+            if not hasattr(method, "call"):
+                raise ConfigError(
+                    f"{self._name}.{attribute} is defined in a class that is not a Machine; derive "
+                    "that class from Machine"
+                )
+            if (other := names.setdefault(method.name, attribute)) != attribute:
+                raise ConfigError(
+                    f"{self._name}.{attribute} and {self._name}.{other} are both named "
+                    f"{method.name!r}; give one of them another name="
+                )
+            table = self.commands if method.base is Command else self.queries
+            table[method.call] = self._handler(method, f"{self._name}.{attribute}")
+        self.command_type: Final = _union(
+            [*(it.call_type for it in self.commands.values()), *TIMER_COMMANDS]
+        )
+        self.query_type: Final = _union([each.call_type for each in self.queries.values()])
+        self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
+        self.state: Final = DeclaredState(self._attributes(bases, members))
+
+    def _handler(self, method: Method, where: str) -> Handler:
+        if method.since > self._version:
+            raise ConfigError(
+                f"{where} has since={method.since}, but the machine's version is {self._version}; "
+                f"declare the class with version={method.since}"
+            )
+        bindings, call_type = self._bindings[method.owner], method.call
+        if method.variables:
+            call_type = call_type[tuple(bindings.get(each, each) for each in method.variables)]
+        require_supported(call_type, where)
+        for path, part in annotations_within(call_type) if method.base is Command else ():
+            if retired_of(part) < method.retired:
+                raise ConfigError(
+                    f"{path} is retired, but the arguments of a command cannot shrink. Mark "
+                    f"{where} with retired={retired_of(part)}, and add a command that does not take it"
+                )
+        result_type = substituted(method.result, bindings)
+        arguments = {name: substituted(of, bindings) for name, of in method.arguments.items()}
+        run = _runner(method, arguments)
+        return Handler(method, call_type, result_type, run, required_version_of(call_type))
+
+    def required_version(self, request: object) -> int:
+        handler = self.commands.get(type(request)) or self.queries.get(type(request))
+        if handler is None:
+            return 1
+        since: int = handler.method.since
+        measure = handler.arguments_version
+        return since if measure is None else max(since, measure(request))
+
+    def result_type(self, request: object) -> Any:
+        handler = self.commands.get(type(request)) or self.queries.get(type(request))
+        return Any if handler is None else handler.result_type
+
+    @cached_property
+    def command_codec(self) -> Codec[Any]:
+        return Codec(self.command_type, strict=True)
+
+    def encode_scheduled(self, command: object, version: int) -> bytes:
+        """Encode a timer's command, and check that `version` can run it."""
+        try:
+            # An inherited method builds the call of its own class, which a subclass may have extended.
+            is_own = type(command) in self.commands
+            codec = self.command_codec if is_own else Codec[Any](type(command))
+            if is_too_deep(codec.encode_checked(command)):
+                raise CodecError("it is nested too deeply")
+            encoded = codec.encode_canonical(command, keep_unset=True)
+            decoded = self.command_codec.decode(encoded)
+        except CodecError as error:
+            reason = describe_misuse(command, Command) or error.__cause__ or error
+            raise CodecError(
+                f"{self._name} cannot schedule {preview(command)}: {reason}"
+            ) from error
+        if (
+            type(decoded) in self.commands
+            and self.commands[type(decoded)].method.retired <= version
+        ):
+            raise ConfigError(f"{preview(command)} is retired, so it cannot be scheduled")
+        if (required := self.required_version(decoded)) > version:
+            raise ConfigError(
+                f"{preview(command)} needs version {required}, but version {version} is in force; "
+                "check self.context.version before you schedule it"
+            )
+        return encoded
+
+    def schema(self, version: int) -> dict[str, str]:
+        """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
+        return {
+            path: shape
+            for each in self.commands.values()
+            if each.method.since <= version < each.method.retired
+            for path, shape in describe_schema(each.call_type, version).items()
+        }
+
+    def describe_types(self) -> dict[str, str]:
+        """Return the kinds of values in the state, the numbers of enum members, and the `RowSchema`."""
+        schema = self.state.marked_schema(self._version, self._version)
+        state = {name: self.state.attributes[name].of for name in schema.attributes}
+        handlers = (*self.commands.values(), *self.queries.values())
+        types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
+        parts = [kinds_within(of, name, set()) for name, of in state.items()]
+        parts += [key_bases(of, name) for name, of in state.items()]
+        kinds: dict[str, set[str]] = {}
+        for path, kind in chain(*parts, *map(numbers_within, types)):
+            kinds.setdefault(path, set()).add(kind)
+        described = {path: " | ".join(sorted(each)) for path, each in sorted(kinds.items())}
+        return schema.describe(self.state.classes) | described
+
+    def require_no_later_fields(self) -> None:
+        """Raise `ConfigError` if an argument or a retirement is newer than the machine."""
+        retired = {each.method.name: each.method.retired for each in self.commands.values()}
+        for name, attribute in self.state.attributes.items():
+            retired[name] = max(
+                {retired_of(it) for _, it in annotations_within(attribute.of)} - {NEVER}, default=1
+            )
+        for name, version in retired.items():
+            if self._version < version < NEVER:
+                raise ConfigError(
+                    f"{self._name}.{name} retires something in version {version}, but the machine's "
+                    f"version is {self._version}; declare the class with version={version}"
+                )
+        for each in (*self.commands.values(), *self.queries.values()):
+            if each.arguments_version is None:
+                continue
+            current = describe_schema(each.call_type, self._version)
+            for path, shape in describe_schema(each.call_type, sys.maxsize).items():
+                if current.get(path) != shape:
+                    raise ConfigError(
+                        f"{self._name}.{path} is marked with a Since above the machine's version, "
+                        f"{self._version}; raise version= in the class statement"
+                    )
+
+    def require_extension_of(self, earlier: Definition) -> None:
+        """Raise `ConfigError` if this version changes the commands of an earlier one."""
+        if earlier._version >= self._version:
+            return
+        old, new = earlier.schema(earlier._version), self.schema(earlier._version)
+        for path in sorted(old.keys() | new.keys()):
+            if old.get(path) != new.get(path):
+                raise ConfigError(
+                    f"{self._name}.{path} is {new.get(path, 'missing')}, but in version "
+                    f"{earlier._version} it is {old.get(path, 'missing')}. Keep the earlier commands "
+                    f"as they are. Mark a new command with since={self._version}, and a new argument "
+                    f"as Annotated[TYPE, Since({self._version})] with a default. For a new member of "
+                    "an enum or a Literal, see mosaik.Since"
+                )
+
+    def _attributes(self, bases: list[type], members: dict[str, Any]) -> dict[str, Attribute]:
+        attributes: dict[str, Attribute] = {}
+        for base in reversed(bases):
+            for name, annotation in inspect.get_annotations(base).items():
+                where = f"{self._name}.{name}"
+                if _is_constant(annotation):
+                    continue
+                of = substituted(evaluate(annotation, base, where), self._bindings[base])
+                if name not in members and class_in(of) is not Table:
+                    raise ConfigError(
+                        f"{where} has no default. Give it its value in the empty state, or annotate "
+                        "it as Final if it is a setting that __init__ assigns"
+                    )
+                require_supported(of, where, require_storable_state)
+                default = members.get(name, {})
+                if isinstance(default, StateDescriptor):
+                    default = default.default
+                attributes[name] = Attribute(where, of, default)
+        return attributes
+
+
+def _is_constant(annotation: Any) -> bool:
+    if isinstance(annotation, str):
+        return _CONSTANT.match(annotation) is not None
+    return class_in(annotation) in (ClassVar, Final)
+
+
+def _union(types: list[Any]) -> Any:
+    return reduce(lambda one, other: one | other, types) if types else _Nothing
+
+
+def _runner(method: Method, arguments: dict[str, Any]) -> Callable[[Any, Any], Any]:
+    """Return a function that runs a call on a machine."""
+    function, values_of = method.function, msgspec.structs.astuple
+    sets = {name: cls for name, of in arguments.items() if (cls := stable_set_type(of))}
+    keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
+
+    def run_positional(machine: Any, call: Any) -> Any:
+        return function(machine, *values_of(call))
+
+    def run_general(machine: Any, call: Any) -> Any:
+        values = msgspec.structs.asdict(call)
+        for name, cls in sets.items():
+            values[name] = cls(values[name])
+        named = {name: values.pop(name) for name in keywords}
+        return function(machine, *values.values(), **named)
+
+    return run_general if sets or keywords else run_positional

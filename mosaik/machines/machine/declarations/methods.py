@@ -1,0 +1,267 @@
+"""The `command` and `query` decorators.
+
+Theory of operation
+-------------------
+Each decorated method gets a `msgspec.Struct` with one field per argument. Reading the method from the
+class returns that struct, so `Seats.reserve("A1", "ann")` builds a value that can be encoded. Reading
+it from an instance returns the plain method.
+
+A call is encoded as a map: `{"@": "reserve", "seat": "A1", "who": "ann"}`. So only the method's name
+in the log and the names and types of its arguments matter. The struct fills in defaults when the
+caller builds it, so a later change of a default does not change the meaning of stored entries. The
+codec leaves out only an argument that is marked with `Since` and has its default.
+"""
+
+from __future__ import annotations
+
+import inspect
+import types
+from collections.abc import Callable
+from copy import deepcopy
+from functools import partial
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
+
+import msgspec
+
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.declarations.annotations import evaluate, require_supported
+from mosaik.machines.protocol.calls import Command, Query
+from mosaik.machines.values.classes import require_storable
+from mosaik.primitives.encoding.annotations import variables_of
+from mosaik.primitives.encoding.records import NEVER, since_of
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Build_co = TypeVar("Build_co", covariant=True)
+Run_co = TypeVar("Run_co", covariant=True)
+
+#: The key under which a call holds the method's name. No argument can have this name.
+NAME_FIELD: Final = "@"
+_EMPTY: Final = inspect.Parameter.empty
+
+
+class _Named(msgspec.Struct, gc=False):
+    name: str = msgspec.field(default="@other", name=NAME_FIELD)
+
+
+_decode_name: Final = msgspec.msgpack.Decoder(_Named).decode
+
+
+def name_in(call: bytes) -> str:
+    """Return the name of an encoded call, which this code need not declare."""
+    return _decode_name(call).name
+
+
+class Method:
+    """A decorated method. `Machine` calls `declare` when the class is defined.
+
+    `name` identifies it in the log, and it exists from the version `since` until before `retired`. `call` is
+    the struct that holds the arguments of one call, derived from `base`: `Command` or `Query`.
+    """
+
+    owner: type
+    arguments: dict[str, Any]
+    result: Any
+    call: Any
+    _identity: object
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        base: type[Any],
+        name: str | None,
+        since: int,
+        retired: int | None = None,
+    ) -> None:
+        if not inspect.isfunction(function):
+            raise ConfigError(
+                f"@command and @query decorate a plain method, not {function!r}; pass a name as "
+                'name="...", and do not combine them with staticmethod, classmethod or property'
+            )
+        _require_first_definition(function)
+        self.function: Callable[..., Any] = function
+        self.name: str = function.__name__ if name is None else name
+        self.base = base
+        self.since: int = since
+        self.retired: int = NEVER if retired is None else retired
+        self.__doc__ = function.__doc__
+
+    def declare(self, owner: type, attribute: str, overridden: Method | None) -> None:
+        """Create the method's struct. Raise `ConfigError` if the method cannot be replicated."""
+        where = f"{owner.__name__}.{attribute}"
+        self.owner = owner
+        self._check_function(where)
+        signature = inspect.signature(self.function)
+        parameters = list(signature.parameters.values())[1:]
+        self.arguments = {each.name: self._argument_type(each, where) for each in parameters}
+        if signature.return_annotation is _EMPTY:
+            raise ConfigError(f"{where}: annotate the result, with `-> None` if there is none")
+        self.result = evaluate(signature.return_annotation, owner, where)
+        require_supported(self.result, f"{where}, result", require_storable)
+        self._identity = (
+            self.base,
+            self.name,
+            [each.replace(annotation=self.arguments[each.name]) for each in parameters],
+        )
+        if overridden is not None and overridden._identity == self._identity:
+            # Code that was written for the base class builds calls through the base class.
+            self.call = overridden.call
+        else:
+            self.call = self._define_call(where, parameters)
+            self.call.__qualname__ = f"{owner.__qualname__}.{attribute}"
+
+    def _check_function(self, where: str) -> None:
+        function = inspect.unwrap(self.function)
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise ConfigError(
+                f"{where} is async, but a machine must not wait for anything. Remove `async`, do the "
+                "I/O in the caller, and pass its outcome as an argument"
+            )
+        if inspect.isgeneratorfunction(function):
+            raise ConfigError(f"{where} is a generator; return a list instead")
+        if type(self.name) is not str or not self.name:
+            raise ConfigError(f"{where}: name must be a non-empty string, not {self.name!r}")
+        if type(self.since) is not int or self.since < 1:
+            raise ConfigError(f"{where}: since must be an integer from 1, not {self.since!r}")
+        if type(self.retired) is not int or self.retired <= self.since:
+            raise ConfigError(
+                f"{where}: retired must be a version after {self.since}, not {self.retired!r}"
+            )
+
+    def _argument_type(self, parameter: inspect.Parameter, method: str) -> Any:
+        where = f"{method}, argument {parameter.name!r}"
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            raise ConfigError(f"{where}: *args and **kwargs are unsupported; take a list or a dict")
+        if parameter.annotation is _EMPTY:
+            raise ConfigError(f"{where}: annotate it with its type")
+        of = evaluate(parameter.annotation, self.owner, where)
+        require_supported(of, where)
+        if since_of(of) > self.since and parameter.default is _EMPTY:
+            raise ConfigError(
+                f"{where} is new in version {since_of(of)} but has no default. Give it one that "
+                "keeps the meaning of earlier calls"
+            )
+        return of
+
+    @property
+    def variables(self) -> tuple[Any, ...]:
+        """The type variables in the arguments. They are the type parameters of `call`."""
+        return tuple(dict.fromkeys(it for of in self.arguments.values() for it in variables_of(of)))
+
+    def _define_call(self, name: str, parameters: list[inspect.Parameter]) -> Any:
+        def define(base: tuple[Any, ...], *, kw_only: bool) -> Any:
+            fields = [each for each in parameters if (each.kind is each.KEYWORD_ONLY) == kw_only]
+            namespace = {
+                "__module__": self.owner.__module__,
+                "__doc__": self.__doc__,
+                "__annotations__": {each.name: self.arguments[each.name] for each in fields},
+                **{each.name: _default(each) for each in fields if each.default is not _EMPTY},
+            }
+            options = {"tag": self.name, "tag_field": NAME_FIELD, "kw_only": kw_only}
+            options |= {"frozen": True, "forbid_unknown_fields": True}
+            return types.new_class(name, base, options, lambda body: body.update(namespace))
+
+        generic: Any = Generic
+        variables = self.variables
+        bases = (msgspec.Struct, self.base, *([generic[variables]] if variables else []))
+        call = define(bases, kw_only=False)
+        if any(each.kind is each.KEYWORD_ONLY for each in parameters):
+            # `kw_only` applies to all the fields that one class adds.
+            call = define((call[variables] if variables else call,), kw_only=True)
+        return call
+
+
+def _require_first_definition(function: Callable[..., Any]) -> None:
+    """Refuse a method that replaces another in its class body. The finished class cannot show that."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_flags & inspect.CO_OPTIMIZED:  # a function
+        frame = frame.f_back
+    if frame is not None and isinstance(frame.f_locals.get(function.__name__), Method):
+        raise ConfigError(
+            f"{frame.f_code.co_name}.{function.__name__} is defined twice; remove or rename one"
+        )
+
+
+def _default(parameter: inspect.Parameter) -> Any:
+    value = parameter.default
+    if value.__hash__ is None:  # mutable, so calls must not share it
+        return msgspec.field(default_factory=partial(deepcopy, value))
+    return value
+
+
+class TypedMethod(Method, Generic[Build_co, Run_co]):
+    """A `Method` as type checkers see it: a `Build_co` on the class, and a `Run_co` on an instance.
+
+    The parameters are callables and not a `ParamSpec`, which is invariant. So an override may add an
+    optional argument.
+    """
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> Build_co: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Run_co: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return getattr(self, "call", self)
+        return types.MethodType(self.function, instance)
+
+
+class _CommandDecorator(Protocol):
+    def __call__(
+        self, method: Callable[Concatenate[Any, P], R], /
+    ) -> TypedMethod[Callable[P, Command[R]], Callable[P, R]]: ...
+
+
+class _QueryDecorator(Protocol):
+    def __call__(
+        self, method: Callable[Concatenate[Any, P], R], /
+    ) -> TypedMethod[Callable[P, Query[R]], Callable[P, R]]: ...
+
+
+@overload
+def command(
+    method: Callable[Concatenate[Any, P], R], /
+) -> TypedMethod[Callable[P, Command[R]], Callable[P, R]]: ...
+@overload
+def command(
+    *, name: str | None = None, since: int = 1, retired: int | None = None
+) -> _CommandDecorator: ...
+def command(
+    method: Any = None, /, *, name: str | None = None, since: int = 1, retired: int | None = None
+) -> Any:
+    """Declare a method of a `Machine` as a command, which the leader runs. The log holds its effects.
+
+    Its arguments and result must be annotated. It may run again after a change of leader, so it must
+    do no I/O. It refuses a command by raising `Rejected`. Any other exception is a bug, and the caller
+    gets `CommandFailed`. Either way, the command changes nothing.
+
+    Args:
+        method: The method, when the decorator is used without arguments.
+        name: The command's name in the log. By default it is the method's name. Pass the old name
+            when you rename the method.
+        since: The machine version that introduced the command.
+        retired: The first version without the command. Once that is in force, a call raises `Rejected`,
+            and the method may be deleted. It cannot come into force while a timer has the command.
+    """
+    decorate = partial(TypedMethod[Any, Any], base=Command, name=name, since=since, retired=retired)
+    return decorate if method is None else decorate(method)
+
+
+@overload
+def query(
+    method: Callable[Concatenate[Any, P], R], /
+) -> TypedMethod[Callable[P, Query[R]], Callable[P, R]]: ...
+@overload
+def query(*, name: str | None = None, since: int = 1) -> _QueryDecorator: ...
+def query(method: Any = None, /, *, name: str | None = None, since: int = 1) -> Any:
+    """Declare a method of a `Machine` as a query, which runs on one member and changes no state.
+
+    Its arguments and result must be annotated. Any exception reaches the caller.
+
+    Args:
+        method: The method, when the decorator is used without arguments.
+        name: The name under which clients send the query. By default it is the method's name.
+        since: The machine version that introduced the query.
+    """
+    decorate = partial(TypedMethod[Any, Any], base=Query, name=name, since=since)
+    return decorate if method is None else decorate(method)

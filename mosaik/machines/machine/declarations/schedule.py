@@ -1,0 +1,156 @@
+"""The timers of a `Machine`: commands that run at a later log time.
+
+Theory of operation
+-------------------
+The timers are rows, sorted by due time and key. The leader proposes a `FireTimer` when it expects the first
+timer to be due, and decides from the entry's log time when it runs that: if the timer is the earliest and is
+due, the leader removes it and runs its command. Any other `FireTimer` does nothing. So a timer fires once, in
+order and never early, even if it is proposed twice.
+
+A command's own changes are staged, and take effect only if it returns. A timer's removal is an effect in any
+case, so a command that raises does not fire again.
+"""
+
+from collections.abc import Iterator
+from math import ceil
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.declarations.methods import NAME_FIELD
+from mosaik.machines.machine.rows.store import DEFINE, DELETE, INDEXED, PUT, VALUE, Change, Rows
+from mosaik.machines.protocol.calls import Command
+from mosaik.primitives.entry import InternalCommand
+
+#: The limit for all timers. Each counts with its key, its command and `_OVERHEAD` bytes.
+_MAX_BYTES: Final = 128 << 20
+_OVERHEAD: Final = 128
+_MAX_KEY: Final = 1024
+#: About 300 years, in seconds.
+_MAX_DELAY: Final = 1e10
+_TIMERS: Final = "@timers"
+_TIMER_BYTES: Final = "@timer_bytes"
+
+
+class FireTimer(
+    msgspec.Struct,
+    Command[None],
+    InternalCommand,
+    frozen=True,
+    tag="@timer",
+    tag_field=NAME_FIELD,
+    forbid_unknown_fields=True,  # Otherwise the codec would search every command for unknown fields.
+):
+    """The log entry that runs the command of the timer `key`, if that is the earliest and is due."""
+
+    key: str
+
+
+class CancelTimer(
+    msgspec.Struct,
+    Command[bool],
+    InternalCommand,
+    frozen=True,
+    tag="@cancel_timer",
+    tag_field=NAME_FIELD,
+    forbid_unknown_fields=True,
+):
+    """The log entry with which an operator removes the timer `key`. It returns whether there was one."""
+
+    key: str
+
+
+#: The commands that every `Machine` has besides its own.
+TIMER_COMMANDS: Final = (FireTimer, CancelTimer)
+
+
+class Timer(NamedTuple):
+    """An encoded command, and the log time from which it may run."""
+
+    due_ms: int
+    key: str
+    command: bytes
+
+
+def check_timer_key(key: object) -> str:
+    """Return a valid key, or raise `ConfigError`."""
+    if not isinstance(key, str) or len(key) > _MAX_KEY:
+        raise ConfigError(f"key must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
+    return key
+
+
+def _size(timer: Timer | None) -> int:
+    return 0 if timer is None else _OVERHEAD + len(timer.key.encode()) + len(timer.command)
+
+
+def _place(timer: Timer) -> bytes:
+    return timer.due_ms.to_bytes(8) + timer.key.encode()
+
+
+def _timer(place: bytes, key: Any, command: Any) -> Timer:
+    return Timer(int.from_bytes(place[:8]), key, command)
+
+
+def timers_in(rows: Rows) -> Iterator[Timer]:
+    """Yield the timers in firing order."""
+    if (timers := rows.collections.get(_TIMERS)) is not None:
+        for columns in timers.scan():
+            yield from map(_timer, *columns)
+
+
+def first_timer(rows: Rows) -> Timer | None:
+    """Return the timer that fires next."""
+    return next(timers_in(rows), None) if _TIMERS in rows.collections else None
+
+
+def find_timer(rows: Rows, key: str) -> Timer | None:
+    """Return the timer with a key."""
+    timers = rows.collections.get(_TIMERS)
+    if timers is None or (place := timers.find(key)) is None:
+        return None
+    row = timers.get(place)
+    assert row is not None
+    return _timer(place, *row)
+
+
+class TimerChanges:
+    """The timers that one command starts and cancels."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows: Final = rows
+        self._staged: Final[dict[str, Timer | None]] = {}
+        self._bytes: int = rows.value(_TIMER_BYTES, 0)
+
+    def start(self, key: object, command: bytes, now_ms: int, after: object) -> None:
+        """Stage a timer. Raise `ConfigError` if it exceeds a limit."""
+        key = check_timer_key(key)
+        if not isinstance(after, int | float) or not abs(after) <= _MAX_DELAY:
+            raise ConfigError(f"after must be seconds up to {_MAX_DELAY:g}, not {after!r:.100}")
+        key = key.encode().decode()  # A subclass of str may not survive a snapshot.
+        # At least a millisecond, so that a new timer never precedes one that is already due.
+        self.stage(key, Timer(now_ms + max(1, ceil(round(after * 1000, 3))), key, command))
+
+    def stage(self, key: str, timer: Timer | None) -> None:
+        """Replace the timer with a key. None cancels it."""
+        growth = _size(timer) - _size(self._staged.get(key, find_timer(self._rows, key)))
+        if self._bytes + growth > _MAX_BYTES:
+            raise ConfigError(
+                f"the machine's timers have reached the limit of {_MAX_BYTES >> 20} MiB. Cancel "
+                "some, or pass ids instead of large arguments"
+            )
+        self._bytes += growth
+        self._staged[key] = timer
+
+    def changes(self) -> list[Change]:
+        changes: list[Change] = []
+        for key, timer in self._staged.items():
+            if (old := find_timer(self._rows, key)) is not None:
+                changes.append((DELETE, _TIMERS, _place(old)))
+            if timer is not None:
+                changes.append((PUT, _TIMERS, _place(timer), timer.key, timer.command))
+        if changes and _TIMERS not in self._rows.heads:
+            changes.insert(0, (DEFINE, _TIMERS, INDEXED, None))
+        if self._bytes != self._rows.value(_TIMER_BYTES, 0):
+            changes.append((DEFINE, _TIMER_BYTES, VALUE, self._bytes))
+        return changes

@@ -1,0 +1,220 @@
+"""The declared state of a `Machine`: its attributes, their defaults, and which have a row per element.
+
+An attribute that has its default has no rows. A changed default would therefore change the state, which the
+log's version records reveal; see `Internals.state_defaults`.
+"""
+
+import hashlib
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Mapping, Set
+from contextlib import suppress
+from dataclasses import Field
+from functools import partial
+from typing import Any, Final, get_args
+
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, recorded_schema
+from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
+from mosaik.machines.values.copying import copy_value
+from mosaik.machines.values.keys import has_places
+from mosaik.machines.values.sets import stable_set_type
+from mosaik.machines.values.stream import Writer, pack
+from mosaik.machines.values.table import Table
+from mosaik.primitives.encoding.annotations import bare_type, class_in, union_members
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.records import (
+    RecordField,
+    fields_of,
+    is_record,
+    retired_of,
+    since_of,
+)
+from mosaik.primitives.machine_record import MachineRecord, changed_default
+
+_CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)
+#: The name under which an instance has its `Runner`.
+RUNNER: Final = "_mosaik_runner"
+
+
+class StateDescriptor:
+    """Takes the place of an attribute's default in the class, and leads instances to their rows."""
+
+    def __init__(self, name: str, default: Any) -> None:
+        self._name: Final = name
+        self.default: Final = default
+
+    def __get__(self, machine: Any, owner: type | None = None) -> Any:
+        return self.default if machine is None else machine._mosaik_runner.get(self._name)
+
+    def __set__(self, machine: Any, value: Any) -> None:
+        # Without this method, an entry in the instance's `__dict__` would hide the rows.
+        machine._mosaik_runner.set(self._name, value)
+
+
+class Attribute:
+    """One attribute of the declared state. `where` names it in errors.
+
+    `default` is its value in the empty state.
+    """
+
+    def __init__(self, where: str, of: Any, default: Any) -> None:
+        self.where: Final = where
+        self.of: Final = of
+        self._stored_as: Final[Any] = Table if class_in(of) is Table else stable_set_type(of)
+        classes = map(_class_with_rows, union_members(bare_type(of)))
+        self._split: Final = tuple(each for each in classes if each is not None)
+        if isinstance(default, Field):
+            raise ConfigError(f"{where}: write the default itself, such as = []; it is copied")
+        if problem := _mismatch(of, default):
+            raise ConfigError(f"{where}: the default is not of the declared type: {problem}")
+        self._default = copy_value(default)
+        self.default: Final = self.initial()
+
+    def initial(self) -> Any:
+        return self.stored(copy_value(self._default))
+
+    def stored(self, value: Any) -> Any:
+        """Return a value in the form in which the machine holds it."""
+        cls = self._stored_as
+        return value if cls is None or type(value) is cls else cls(value)
+
+    def has_rows(self, cls: type) -> bool:
+        """Return True if a container of this class is stored with a row per element."""
+        return issubclass(cls, self._split)
+
+
+def _class_with_rows(of: Any) -> Any:
+    """Return the base class of the containers that a type gives a row per element, or None."""
+    cls, arguments = class_in(of), get_args(bare_type(of))
+    if cls in (Table, deque):
+        return cls
+    if not (isinstance(cls, type) and arguments and has_places(arguments[0])):
+        return None
+    if issubclass(cls, Mapping):
+        return None if hasattr(class_in(of), "__total__") else dict
+    return set if issubclass(set, cls) and issubclass(cls, Set) else None
+
+
+class DeclaredState:
+    """All declared attributes of a machine, and the classes that their values may have."""
+
+    def __init__(self, attributes: Mapping[str, Attribute]) -> None:
+        # Sorted, so that the order of definition does not affect snapshots and digests.
+        self.attributes: Final = dict(sorted(attributes.items()))
+        defaults = {name: each.default for name, each in self.attributes.items()}
+        dicts = [name for name, each in defaults.items() if isinstance(each, dict)]
+        factories = {f".{it}": getattr(defaults[it], "default_factory", None) for it in dicts}
+        self._new_classes = partial(Classes, [each.of for each in attributes.values()], factories)
+        self.classes = self._new_classes()
+        try:
+            self.default_fingerprints(1)
+        except CodecError as error:
+            raise ConfigError(f"the default of {error}") from error
+
+    def default_fingerprints(self, version: int) -> dict[str, str]:
+        """Return a short hash of each default, without what a version has retired."""
+        classes = self.classes_for(None, drops=version)
+        kept = {name: it for name, it in self.attributes.items() if version < retired_of(it.of)}
+        hashes = {name: _fingerprint(it.default, it.where, classes) for name, it in kept.items()}
+        for name, attribute in kept.items():
+            # A hash names no class, so `Open()` and `Closed()` have the same one.
+            members = [*map(class_in, union_members(bare_type(attribute.of)))]
+            for cls in classes.declared.keys() & members if len(members) > 1 else ():
+                tag, module = classes.name(cls)
+                hashes[f"{name}({module or tag})"] = str(type(attribute.default) is cls)
+        return hashes
+
+    def classes_for(self, schema: RowSchema | None, drops: int) -> Classes:
+        """Return the classes that write rows of a schema, without the fields retired by `drops`."""
+        classes = self._new_classes()
+        for cls, field in schema.absent_fields() if schema else ():
+            with suppress(TypeError):  # `describe_misfit` reports it.
+                classes.omitted.setdefault(cls, {})[field.name] = field.fixed_default()
+        for cls in filter(is_record, classes.declared):
+            for field in fields_of(cls):
+                if field.retired <= drops:
+                    classes.omitted.setdefault(cls, {})[field.name] = ANY_VALUE
+        return classes
+
+    def marked_schema(self, added_by: int, retired_by: int) -> RowSchema:
+        """Return what one version has added according to this code, without what another has retired."""
+        names = frozenset(
+            name
+            for name, each in self.attributes.items()
+            if since_of(each.of) <= added_by and retired_by < retired_of(each.of)
+        )
+        classes = declared_by((each.of for each in self.attributes.values()), retired_by)
+        fingerprint = partial(_field_fingerprint, self.classes_for(None, drops=retired_by))
+        parts = {cls: marked_parts(cls, added_by, retired_by, fingerprint) for cls in classes}
+        return RowSchema(added_by, names, parts)
+
+    def schema_of(self, record: MachineRecord) -> RowSchema:
+        """Return the schema that holds while a record is in force."""
+        recorded = recorded_schema(self.classes, record.version, dict(record.types))
+        return recorded or self.marked_schema(record.version, record.version)
+
+    def describe_misfit(self, machine: str, record: MachineRecord) -> str:
+        """Describe why this code cannot read all rows that a record allows, or return ""."""
+        schema = self.schema_of(record)
+        attributes = (
+            f"{machine}.{it}" for it in sorted(schema.attributes - self.attributes.keys())
+        )
+        for name in (*attributes, *schema.undeclared_fields()):
+            return (
+                f"{name} was removed or renamed, but version {record.version} is in force and has it. "
+                f"Declare it as Annotated[TYPE, Retired({record.version + 1})], and remove it once "
+                f"version {record.version + 1} is in force"
+            )
+        for name in schema.undeclared_classes:
+            return (
+                f"the class {name} was removed or renamed, but the state of version {record.version} "
+                f"may hold it. Declare it again, or give the renamed class __tag__ = {name!r}"
+            )
+        for member in schema.changed_members():
+            return (
+                f"{member} was removed or changed, but the state may hold it. Restore that member"
+            )
+        fingerprint = partial(_field_fingerprint, self.classes_for(None, drops=record.version))
+        for name in schema.changed_defaults(fingerprint):
+            return changed_default(f"{machine}.{name}")
+        for cls, field in schema.absent_fields():
+            try:
+                field.fixed_default()
+            except TypeError as error:
+                return f"the stored values of {cls.__name__} lack a field, and {error}"
+        return ""
+
+
+def _field_fingerprint(classes: Classes, field: RecordField) -> str:
+    try:
+        default = field.fixed_default()
+    except TypeError:
+        return ""
+    return _fingerprint(default, field.name, classes)
+
+
+def _fingerprint(default: Any, where: str, classes: Classes) -> str:
+    digest = hashlib.sha256()
+    for tokens in Writer(classes).tokens(default, where):
+        # Without the headers, which change when a class is renamed.
+        digest.update(pack([it[:1] if isinstance(it, tuple) else it for it in tokens]))
+    return digest.hexdigest()[:16]
+
+
+def _mismatch(of: Any, default: Any) -> str:
+    """Describe why a default is not of its type, as far as the codec of commands can tell."""
+    if class_in(of) is Table:
+        return "" if isinstance(default, Mapping) else "a Table needs none"
+    if class_in(of) in _CONTAINERS and not isinstance(default, class_in(of)):
+        return f"it is a {type(default).__name__}, not a {class_in(of).__name__}"
+    try:
+        codec: Codec[Any] = Codec(of, limit=sys.maxsize)
+        encoded = codec.encode(default)
+    except CodecError:  # Only state supports the type.
+        return ""
+    try:
+        codec.decode(encoded)
+    except CodecError as error:
+        return str(error)
+    return ""

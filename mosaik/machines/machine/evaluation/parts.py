@@ -1,0 +1,47 @@
+"""Divide the effects of a migration among log entries."""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from msgspec import Raw
+
+from mosaik.errors import CodecError
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.effects import Effects, Status, encode_effects
+from mosaik.primitives.encoding.chunks import drain
+
+#: A part ends with the change that takes it to this size. A member applies it in a few milliseconds.
+_PART_BYTES: Final = 128 << 10
+_MAX_ROW_BYTES: Final = 12 << 20
+
+
+def split_effects(effects: Effects, budget: Budget) -> list[bytes]:
+    """Empty the effects into at least one part. Each part is encoded `Effects` again."""
+    done = Status.SUCCEEDED
+    parts = [encode_effects(Effects(done, None, it)) for it in _batches(effects.changes, budget)]
+    parts += [
+        encode_effects(Effects(done, None, [], it)) for it in _batches(effects.events, budget)
+    ]
+    return parts or [encode_effects(effects)]
+
+
+def _batches(items: list[Any], budget: Budget) -> Iterator[list[Any]]:
+    batch: list[Raw] = []
+    size = 0
+    for item in drain(items):
+        encoded = encode_effects(item)
+        if len(encoded) > _MAX_ROW_BYTES:
+            what = "the event" if isinstance(item[0], str) else "a row of"
+            name = next(each for each in item if isinstance(each, str))
+            raise CodecError(
+                f"{what} {name!r:.100} takes {len(encoded):,} bytes, but the limit is "
+                f"{_MAX_ROW_BYTES:,}. Spread it over the elements of a dict, a deque or a Table"
+            )
+        batch.append(Raw(encoded))
+        size += len(encoded)
+        if size >= _PART_BYTES:
+            budget.check()
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

@@ -1,0 +1,513 @@
+"""`Runner`: the applied state of a `Machine`, and the only caller of its commands, queries and hooks.
+
+Theory of operation
+-------------------
+The leader runs a command on a `Draft`, a fork of the applied rows that is ahead of them by the entries in
+flight. `run` returns the effects, and every member passes them to `apply` once they are committed. `apply`,
+`snapshot` and `restore` use no class of the application.
+
+`on_new_cluster` and `migrate` are run in the same way by `prepare`, but their effects may need many entries.
+A member stages those on a fork, which replaces the applied rows after the last one. Two rows record which
+hooks have run, so a new leader or a restored snapshot knows what is left to do.
+
+The machine's attributes lead to the transaction of the calling thread. A migration on a worker thread and a
+query on the event loop thus see their own rows, and no other thread can see a draft.
+
+An instance that has joined no group keeps real objects for its attributes, so that its methods work as plain
+calls. They are converted to rows whenever rows are needed.
+"""
+
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property, partial
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+from mosaik.errors import (
+    CodecError,
+    CommandFailed,
+    ConfigError,
+    InternalError,
+    Rejected,
+    TimeLimitExceeded,
+)
+from mosaik.machines.machine.cells import HEADERS, is_own_cell
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
+from mosaik.machines.machine.declarations.schedule import (
+    CancelTimer,
+    FireTimer,
+    Timer,
+    TimerChanges,
+    find_timer,
+    first_timer,
+    timers_in,
+)
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.effects import (
+    Effects,
+    Status,
+    decode_effects,
+    encode_effects,
+)
+from mosaik.machines.machine.evaluation.parts import split_effects
+from mosaik.machines.machine.evaluation.retirement import remove_retired, require_no_retired_timer
+from mosaik.machines.machine.evaluation.settings import SettingsGuard
+from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace
+from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.machines.machine.views.access import Access
+from mosaik.machines.machine.views.view import add_remedy
+from mosaik.machines.protocol.calls import preview, text_of
+from mosaik.machines.protocol.context import ApplyContext
+from mosaik.machines.protocol.events import EventHistory
+from mosaik.machines.values.copying import copy_value, detach
+from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.primitives.encoding.records import retired_of
+from mosaik.primitives.machine_record import MachineRecord
+
+#: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
+SNAPSHOT_MARK: Final = b"\0rows1"
+#: The version up to which the rows are migrated.
+MIGRATED: Final = "@version"
+#: The argument of `on_new_cluster`, while that hook is due.
+ORIGIN: Final = "@origin"
+_ENTRY_BYTES: Final = 16 << 20
+_MAX_FAILURE_BYTES: Final = 3900
+
+
+@dataclass(slots=True)
+class Draft:
+    """A private copy of the rows, and the revision of the newest event."""
+
+    rows: Rows
+    event_revision: int
+
+    def timer(self, key: str) -> Timer | None:
+        return find_timer(self.rows, key)
+
+    def remove_timer(self, key: str) -> list[Change]:
+        """Remove a timer if it exists, and return the changes."""
+        removal = TimerChanges(self.rows)
+        removal.stage(key, None)
+        self.rows.apply(changes := removal.changes())
+        return changes
+
+
+class Evaluated(NamedTuple):
+    """The effects of a command, their encoding, and the exception if it failed."""
+
+    effects: Effects
+    encoded: bytes
+    error: BaseException | None
+
+
+class _Current(threading.local):
+    transaction: Transaction | None = None
+
+
+def _no_limit() -> None:
+    pass
+
+
+class Runner:
+    """Runs the code of one machine, and holds its applied `rows` and event `history`."""
+
+    def __init__(self, machine: Any, definition: Definition) -> None:
+        self._machine: Final = machine
+        self.definition: Final = definition
+        self._workspace: Final = Workspace(definition.state)
+        #: The workspace of commands, which has the schema of the version in force.
+        self._in_force = self._workspace
+        self.rows = Rows()
+        self.history: Final = EventHistory()
+        self.current: Final = _Current()
+        self.settings: Final = SettingsGuard(machine, definition.state.attributes)
+        #: Lets any thread fork the applied rows between two entries.
+        self._changing: Final = threading.RLock()
+        #: None until the machine has joined.
+        self.query_context: Callable[[], ApplyContext] | None = None
+        self._query_budget: Callable[[], Budget] = Budget
+        #: For tests: gets a query and the attributes that it modified in vain.
+        self.on_modified: Callable[[Any, list[str]], None] | None = None
+        #: The attributes of a machine that has not joined, as far as they were used.
+        self._plain: Final[dict[str, Any]] = {}
+        self._staged: Rows | None = None
+        self._staged_events: Final[list[tuple[str, bytes]]] = []
+
+    @cached_property
+    def results(self) -> ResultCodec:
+        machine = self._machine
+        return ResultCodec((machine.command_type, machine.query_type, machine.result_type))
+
+    def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
+        """From now on, only effects change the state. The arguments are called for queries."""
+        self.query_context, self._query_budget = context, budget
+        self._plain.clear()
+
+    def enforce(self, record: MachineRecord) -> None:
+        """Let commands write only what the version of a record has."""
+        state = self.definition.state
+        self._in_force = Workspace(state, state.schema_of(record))
+
+    # -- attributes ---------------------------------------------------------------------------------
+
+    def get(self, name: str) -> Any:
+        if (transaction := self.current.transaction) is not None:
+            return transaction.get(name)
+        if self.query_context is not None:
+            return self.peek(name)
+        if name not in self._plain:
+            self.set(name, self.peek(name))
+        return self._plain[name]
+
+    def peek(self, name: str) -> Any:
+        """Return the value of an attribute outside any command, for reading only. Safe in any thread."""
+        if name in self._plain:
+            return self._plain[name]
+        with self._changing:
+            rows = self.rows.fork()
+        transaction = self._open(rows, _no_limit, is_query=True)
+        try:
+            return copy_value(transaction.get(name))
+        finally:
+            transaction.close()
+
+    def set(self, name: str, value: Any) -> None:
+        if (transaction := self.current.transaction) is not None:
+            transaction.set(name, value)
+            return
+        attribute = self.definition.state.attributes[name]
+        if self.query_context is not None:
+            raise ConfigError(
+                f"{attribute.where} is replicated, so only a command can assign it. Build one on "
+                "the class, not on the instance, and pass it to execute()"
+            )
+        self._plain[name] = attribute.stored(value)
+
+    def rows_with(self, values: dict[str, Any]) -> Rows:
+        """Return a fork of the applied rows in which attributes have these values."""
+        rows = self.rows.fork()
+        transaction = self._open(rows, _no_limit, is_query=False)
+        for name, value in sorted(values.items()):
+            transaction.set(name, value)
+        rows.apply(transaction.changes())
+        transaction.close()
+        return rows
+
+    def default_rows(self, version: int) -> dict[str, bytes]:
+        """Return the encoded effects that would store each small default of a version, by attribute."""
+        state = self.definition.state
+        workspace = Workspace(state, drops=version)
+        encoded: dict[str, bytes] = {}
+        for name in sorted(state.marked_schema(version, version).attributes):
+            access = Access(Rows(), workspace.codec, _no_limit, is_query=False)
+            # A default that cannot be rows fails the commands that use it, and not the group.
+            with suppress(CodecError, TypeError, ValueError):
+                if changes := Transaction(workspace, access).small_default(name):
+                    encoded[name] = encode_effects(Effects(Status.SUCCEEDED, None, changes))
+        return encoded
+
+    def _visible_rows(self) -> Rows:
+        return self.rows_with(self._plain) if self._plain else self.rows
+
+    def _open(self, rows: Rows, check: Callable[[], None], *, is_query: bool) -> Transaction:
+        return Transaction(self._workspace, Access(rows, self._workspace.codec, check, is_query))
+
+    def _begin(
+        self, draft: Draft, context: ApplyContext, budget: Budget, workspace: Workspace
+    ) -> Transaction:
+        self.settings.begin()
+        access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
+        transaction = Transaction(workspace, access)
+        transaction.context = context
+        transaction.revision = draft.event_revision
+        self.current.transaction = transaction
+        return transaction
+
+    def _end(self, transaction: Transaction) -> None:
+        self.current.transaction = None
+        transaction.close()
+        self.settings.undo()
+
+    # -- commands and queries -----------------------------------------------------------------------
+
+    def fork(self) -> Draft:
+        return Draft(self._visible_rows().fork(), self.history.revision)
+
+    def run(
+        self, draft: Draft, command: Any, context: ApplyContext, budget: Budget, room: int
+    ) -> Evaluated:
+        """Run a command, and advance the draft by its effects, which may take `room` bytes."""
+        timer, fired = None, list[Change]()
+        if type(command) is FireTimer:
+            timer = first_timer(draft.rows)
+            if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
+                effects = Effects(Status.SUCCEEDED, None)
+                return Evaluated(effects, encode_effects(effects), None)
+            fired = draft.remove_timer(timer.key)
+        elif type(command) is CancelTimer:
+            removal = draft.remove_timer(command.key)
+            effects = Effects(Status.SUCCEEDED, bool(removal), removal)
+            return Evaluated(effects, encode_effects(effects), None)
+        transaction = self._begin(draft, context, budget, self._in_force)
+        try:
+            effects = self._evaluate(transaction, command, timer, context.version)
+            changes = effects.changes
+            effects.changes = fired + changes
+            if len(encoded := encode_effects(effects)) > room:
+                raise _too_large(len(encoded), room)
+            budget.check()
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the command
+            if isinstance(error, TimeLimitExceeded):
+                error.args = (text_of(error) + transaction.describe_large_row(),)
+            effects = Effects(Status.FAILED, self.results.encode(_failure(error)), fired)
+            return Evaluated(effects, encode_effects(effects), error)
+        finally:
+            self._end(transaction)
+        draft.rows.apply(changes)
+        draft.event_revision += len(effects.events)
+        return Evaluated(effects, encoded, None)
+
+    def _evaluate(
+        self, transaction: Transaction, command: Any, timer: Timer | None, version: int
+    ) -> Effects:
+        check = transaction.access.check
+        check()
+        if timer is not None:
+            command = self.definition.command_codec.decode(timer.command)
+        if (handler := self.definition.commands.get(command.__class__)) is None:
+            raise CodecError(
+                f"{preview(command)} is not a command of {type(self._machine).__name__}"
+            )
+        if handler.method.retired <= version:
+            text = f"{handler.method.name} was retired in version {handler.method.retired}"
+            refusal = Rejected(f"the command {text}; update the caller")
+            return Effects(Status.REJECTED, self._encode_result(refusal))
+        try:
+            result = handler.run(self._machine, command)
+        except Rejected as rejection:
+            if isinstance(rejection, TimeLimitExceeded):
+                raise
+            return Effects(Status.REJECTED, self._encode_result(detach(rejection)))
+        except Exception as error:
+            add_remedy(error)
+            check()  # The command may have replaced the budget's error with its own.
+            raise
+        self.settings.require_unchanged()
+        if timer is not None:
+            result = None
+        elif isinstance(result, Rejected):
+            raise CodecError("the command returned a Rejected; raise it instead")
+        elif type(result) is str or not is_own_cell(result):
+            result = self._encode_result(copy_value(result))
+        return Effects(Status.SUCCEEDED, result, transaction.changes(), transaction.events)
+
+    def _encode_result(self, result: Any) -> bytes:
+        if not (encoded := self.results.encode(result)):
+            raise CodecError(self.results.describe_problem(result))
+        return encoded
+
+    def query(self, run: Callable[[Any, Any], Any], query: Any) -> Any:
+        """Run a query on the applied state. Neither its result nor its `Rejected` shares anything."""
+        if self.current.transaction is not None:
+            return copy_value(run(self._machine, query))
+        check = self._query_budget().check
+        transaction = self._open(self._visible_rows(), check, is_query=True)
+        transaction.revision = self.history.revision
+        self.current.transaction = transaction
+        try:
+            result = copy_value(run(self._machine, query))
+        except Rejected as rejection:
+            refusal = detach(rejection)
+        except TypeError as error:
+            add_remedy(error)
+            raise
+        else:
+            check()
+            if self.on_modified is not None and (names := transaction.modified()):
+                self.on_modified(query, names)
+            return result
+        finally:
+            self.current.transaction = None
+            transaction.close()
+        check()
+        raise refusal
+
+    def apply(self, effects: Effects) -> None:
+        """Advance the applied state by the effects of a committed command."""
+        if self._staged is not None and effects.changes:
+            raise InternalError("a command changed rows between the parts of a migration")
+        if self._plain:
+            self.rows = self._visible_rows()
+            self._plain.clear()
+        with self._changing:
+            self.rows.apply(effects.changes)
+        for key, value in effects.events:
+            self.history.append(key, value)
+
+    def execute(self, command: Any, context: ApplyContext) -> Any:
+        """Run and apply a command without a log. Return its result, or raise its exception."""
+        _, encoded, error = self.run(self.fork(), command, context, Budget(), _ENTRY_BYTES)
+        self.apply(effects := decode_effects(encoded))
+        if error is not None:
+            raise error
+        if not isinstance(effects.result, bytes):
+            return effects.result
+        result = self.results.decode(effects.result)
+        if effects.status is Status.REJECTED:
+            raise result
+        return result
+
+    def next_timer(self) -> Timer | None:
+        return first_timer(self.rows)
+
+    def timers(self) -> Iterator[Timer]:
+        """Return the timers in firing order. Apply nothing meanwhile."""
+        return timers_in(self.rows)
+
+    # -- hooks --------------------------------------------------------------------------------------
+
+    def start_cluster(self, origin: int) -> None:
+        """Apply the first entry of a cluster, which makes `on_new_cluster` due."""
+        self.discard_staged()
+        if origin:
+            self.history.start_at(origin)
+        self.rows.apply([(DEFINE, ORIGIN, VALUE, origin)])
+
+    def is_prepared(self, version: int) -> bool:
+        """Return True if no hook has to run before a command or query of this version."""
+        return ORIGIN not in self.rows.heads and self.rows.value(MIGRATED, 1) >= version
+
+    def prepare(
+        self, draft: Draft, context: ApplyContext, version: int, budget: Budget
+    ) -> list[bytes]:
+        """Run the hooks that are due, and return their effects in parts. Safe on a worker thread.
+
+        It advances the draft. If a hook raises, so does this, and the draft must be dropped.
+        """
+        effects = Effects(Status.SUCCEEDED, None)
+
+        def run(
+            hook: Callable[[], None], in_force: int, record: Change, workspace: Workspace
+        ) -> None:
+            transaction = self._begin(draft, context._replace(version=in_force), budget, workspace)
+            try:
+                budget.check()
+                hook()
+                self.settings.require_unchanged()
+                changes = transaction.changes()
+            finally:
+                self._end(transaction)
+            changes.append(record)
+            budget.check()
+            draft.rows.apply(changes)
+            draft.event_revision += len(transaction.events)
+            effects.changes += changes
+            effects.events += transaction.events
+
+        state, reached = self.definition.state, draft.rows.value(MIGRATED, 1)
+        if (origin := draft.rows.value(ORIGIN)) is not None:
+            start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
+            workspace = self._in_force
+            if reached < version:
+                workspace = Workspace(state, state.marked_schema(version, reached))
+            run(start, reached, (DROP, ORIGIN), workspace)
+        for each in range(reached + 1, version + 1):
+            workspace = Workspace(state, state.marked_schema(version, each - 1), drops=each)
+            migrate = partial(self._migrate, each)
+            run(migrate, each, (DEFINE, MIGRATED, VALUE, each), workspace)
+            is_newest = each == self._machine.version
+            removals = remove_retired(
+                workspace, draft.rows, each, budget.check, is_newest=is_newest
+            )
+            draft.rows.apply(removals)
+            effects.changes += removals
+        require_no_retired_timer(self.definition, draft.rows, version)
+        if version == self._machine.version:  # An earlier version may lack the attribute.
+            workspace = self._in_force
+            if reached < version:
+                workspace = Workspace(state, state.marked_schema(version, version), drops=version)
+            access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
+            defaults = Transaction(workspace, access).large_defaults()
+            draft.rows.apply(defaults)
+            effects.changes += defaults
+        return split_effects(effects, budget)
+
+    def _migrate(self, version: int) -> None:
+        self._machine.migrate(version)
+        # What it took from a retired attribute has moved, and must not count as being in two rows.
+        for name, attribute in self.definition.state.attributes.items():
+            if retired_of(attribute.of) == version:
+                self.set(name, attribute.initial())
+
+    def stage(self, part: bytes) -> None:
+        """Apply a part from `prepare`, but show nothing of it before `commit_staged`."""
+        if self._staged is None:
+            self._staged = self._visible_rows().fork()
+        effects = decode_effects(part)
+        self._staged.apply(effects.changes)
+        self._staged_events.extend(effects.events)
+
+    def commit_staged(self) -> None:
+        if self._staged is not None:
+            self.rows = self._staged
+            self._plain.clear()
+        for key, value in self._staged_events:
+            self.history.append(key, value)
+        self.discard_staged()
+
+    def discard_staged(self) -> None:
+        self._staged = None
+        self._staged_events.clear()
+
+    # -- snapshots ----------------------------------------------------------------------------------
+
+    def reset(self) -> None:
+        if self.current.transaction is not None:
+            raise ConfigError("a command or query cannot call reset(); assign the attributes")
+        self.discard_staged()
+        self._plain.clear()
+        self.history.clear()
+        with self._changing:
+            old, self.rows = self.rows, Rows()
+        old.clear()
+
+    def snapshot(self) -> Iterator[bytes]:
+        rows = self._visible_rows().snapshot()
+        return chain([SNAPSHOT_MARK], snapshot_events(self.history), rows)
+
+    def internal_chunks(self) -> list[bytes]:
+        """Return a snapshot without the attributes."""
+        rows = self.rows.fork()
+        rows.apply((DROP, name) for name in (*self.definition.state.attributes, HEADERS))
+        return [SNAPSHOT_MARK, *snapshot_events(self.history), *rows.snapshot()]
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        remaining = iter(chunks)
+        if next(remaining, None) != SNAPSHOT_MARK:
+            raise CodecError(
+                f"the snapshot does not hold the rows of {type(self._machine).__name__}; run the "
+                "release of mosaik that wrote it"
+            )
+        self.reset()
+        rows = Rows()
+        rows.restore(restore_events(self.history, remaining))
+        self.rows = rows
+
+
+def _too_large(size: int, room: int) -> CodecError:
+    return CodecError(
+        f"the changed rows, events and result take {size:,} bytes, but the log entry has room for "
+        f"{room:,}. Spread the work over several commands"
+    )
+
+
+def _failure(error: BaseException) -> CommandFailed:
+    if isinstance(error, TimeLimitExceeded):
+        return TimeLimitExceeded(text_of(error))
+    text = f"{type(error).__name__}: {text_of(error)}"
+    return CommandFailed(text.encode()[:_MAX_FAILURE_BYTES].decode(errors="ignore"))

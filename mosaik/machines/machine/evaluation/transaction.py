@@ -1,0 +1,363 @@
+"""`Transaction`: the attributes, timers and events of one command, query or hook.
+
+Theory of operation
+-------------------
+An attribute is loaded when it is first read: as a view if it has a row per element, and otherwise as its
+value. An assignment only binds the name, so aliases and swaps behave as in Python.
+
+`changes` then compares what each name is bound to with the rows. A view that has changed its name is moved
+without touching its rows. A real container is split into rows. An attribute that has its default again loses
+its head, so that code which lacks the attribute finds nothing of it.
+
+The annotation decides how a value is written, but the head decides how it is read. So a release may change
+the type of a key to one that needs the other form.
+
+`close` undoes what the views wrote, whether the command succeeded or not. The rows advance only by
+`Rows.apply`, on the leader as on any member.
+"""
+
+import logging
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable
+from typing import Any, Final
+
+from mosaik.errors import CodecError
+from mosaik.machines.machine.cells import CellCodec, header_id, intern_headers, is_same_cell
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.schedule import TimerChanges
+from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
+from mosaik.machines.machine.rows.collection import Cell, Collection
+from mosaik.machines.machine.rows.store import (
+    DEFINE,
+    DROP,
+    INDEXED,
+    MOVE,
+    PUT,
+    SORTED,
+    VALUE,
+    Change,
+    Rows,
+)
+from mosaik.machines.machine.views.access import UNSAVED, Access, changed_by_query
+from mosaik.machines.machine.views.deques import DequeView
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.machines.machine.views.mappings import (
+    CounterView,
+    DefaultDictView,
+    DictView,
+    OrderedDictView,
+    TableView,
+)
+from mosaik.machines.machine.views.sets import SetView
+from mosaik.machines.machine.views.view import View, elements_of
+from mosaik.machines.protocol.context import ApplyContext
+from mosaik.machines.values.classes import remember
+from mosaik.machines.values.sets import StableSet
+from mosaik.machines.values.stream import pack
+from mosaik.machines.values.table import Table
+from mosaik.primitives.encoding.annotations import annotations_within, class_in
+
+_VIEWS: Final[dict[Any, type[View]]] = {
+    dict: DictView,
+    OrderedDict: OrderedDictView,
+    defaultdict: DefaultDictView,
+    Counter: CounterView,
+    Table: TableView,
+    set: SetView,
+    StableSet: SetView,
+    deque: DequeView,
+}
+#: A default with more elements gets its rows in advance, because a command may lack the time.
+_LARGE_DEFAULT: Final = 100
+_LARGE_ROW: Final = 16 << 10
+
+log = logging.getLogger("mosaik.groups")
+
+
+class Workspace:
+    """What the transactions of one machine share.
+
+    They may write only what `schema` has, and leave out the fields that the version `drops` has retired.
+    """
+
+    def __init__(
+        self, state: DeclaredState, schema: RowSchema | None = None, drops: int = 1
+    ) -> None:
+        self.attributes: Final = state.attributes
+        self.classes: Final = state.classes_for(schema, drops)
+        self.codec: Final = CellCodec(self.classes)
+        self._schema: Final = schema
+        self.absent_names: Final = self.attributes.keys() - (schema or self).attributes
+        #: `RowSchema.find_absent` by header.
+        self._absent: Final[dict[bytes, str]] = {}
+        #: The empty container for the cell of each head.
+        self.empties: Final[dict[Cell, Any]] = {}
+        self.default_cells: Final = {
+            name: self.codec.encode(each.default, each.where, lambda: None)[0]
+            for name, each in state.attributes.items()
+        }
+        self._reported: Final[set[str]] = set()
+
+    def require_in_schema(self, changes: list[Change], headers: Iterable[bytes]) -> None:
+        """Raise `CodecError` if changes, whose cells have some of these headers, exceed the schema."""
+        if (schema := self._schema) is None:
+            return
+        for change in changes if self.absent_names else ():
+            for name in change[1] if change[0] == MOVE else (change[1],):
+                if name in self.absent_names and change[0] != DROP:
+                    raise _not_in_force(self.attributes[name].where, schema.version)
+        for header in headers:
+            if (absent := self._absent.get(header)) is None:
+                absent = remember(self._absent, header, schema.find_absent(self.classes, header))
+            # The header may be that of a default, which is not written.
+            for change in changes if absent else ():
+                if any(type(cell) is bytes and header_id(header) in cell for cell in change):
+                    raise _not_in_force(absent, schema.version)
+
+    def report_large_rows(self, rows: Rows, changes: list[Change]) -> None:
+        """Warn, once per attribute, if one of these changes will replace a large row with another."""
+        for change in changes:
+            name, cell = change[1], change[-1]
+            if type(cell) is not bytes or len(cell) <= _LARGE_ROW or name in self._reported:
+                continue
+            old: Any = rows.heads.get(name) if change[0] == DEFINE else None
+            if change[0] == PUT and name in rows.collections and rows.collections[name].count:
+                collection = rows.collections[name]
+                is_comparable = isinstance(change[2], collection.end(0).__class__)
+                old = collection.get(change[2]) if is_comparable else None
+            if old is not None and name in self.attributes:
+                self._reported.add(name)
+                log.warning(
+                    "%s%s is one row of %d KiB, which each change writes to the log again. Keep "
+                    "what grows in an attribute that has a row per element: a deque, a Table, or "
+                    "a dict or set whose keys are text, numbers or tuples of them",
+                    self.attributes[name].where,
+                    "[value]" if change[0] == PUT else "",
+                    len(cell) >> 10,
+                )
+
+
+class Transaction:
+    """One run of the application's code on some rows. A query gets its `context` when it asks."""
+
+    __slots__ = (
+        "_copied",
+        "_loaded",
+        "_opened",
+        "_values",
+        "_workspace",
+        "access",
+        "context",
+        "events",
+        "revision",
+        "timers",
+    )
+
+    def __init__(self, workspace: Workspace, access: Access, revision: int = 0) -> None:
+        self._workspace = workspace
+        self.access = access
+        self.context: ApplyContext | None = None
+        #: That of the newest event before this transaction.
+        self.revision = revision
+        self.events: list[tuple[str, bytes]] = []
+        self.timers: TimerChanges | None = None
+        self._values: dict[str, Any] = {}
+        #: The cell from which each attribute in one row was decoded.
+        self._loaded: dict[str, Cell] = {}
+        self._opened: list[Elements] = []
+        #: A container that its assignment replaced by a sorted copy, and what it held then.
+        self._copied: dict[str, tuple[Any, Any]] = {}
+
+    def get(self, name: str) -> Any:
+        if name in self._values:
+            self.access.check()
+        else:
+            self._values[name] = self._load(name, self._workspace.attributes[name])
+        return self._values[name]
+
+    def set(self, name: str, value: Any) -> None:
+        attribute = self._workspace.attributes[name]
+        if self.access.is_query:
+            raise changed_by_query(f"assigned {attribute.where}")
+        if name in self._loaded and value is not self._values[name]:
+            del self._loaded[name]
+        is_kept = isinstance(value, View) and attribute.has_rows(value.__class__)
+        self._values[name] = value if is_kept else attribute.stored(value)
+        if self._values[name] is not value and type(value) in (set, dict):
+            self._copied[name] = value, value.copy()
+
+    def _require_no_lost_write(self) -> None:
+        for name, (original, assigned) in self._copied.items():
+            if original != assigned:
+                raise CodecError(
+                    f"a {type(original).__name__} was modified after its assignment to "
+                    f"{self._workspace.attributes[name].where}, which holds a sorted copy. Assign "
+                    "it last, or modify the attribute"
+                )
+
+    def _load(self, name: str, attribute: Attribute) -> Any:
+        access, where = self.access, attribute.where
+        if (head := access.rows.heads.get(name)) is None:
+            return self._split(attribute, attribute.initial())
+        kind, cell = head
+        if kind == VALUE:
+            value = access.decode(cell, where, access.is_query)
+            self._loaded[name] = cell
+            return value
+        if (empty := self._workspace.empties.get(cell)) is None:
+            empty = remember(self._workspace.empties, cell, access.decode(cell, where, False))
+        elements = Elements(access, where, empty, access.rows.collections[name], name)
+        self._opened.append(elements)
+        return _VIEWS[empty.__class__](elements)
+
+    def _split(self, attribute: Attribute, value: Any) -> Any:
+        """Return a view of new rows for a container that gets a row per element, or else the value."""
+        cls = value.__class__
+        if cls not in _VIEWS or not attribute.has_rows(cls) or getattr(value, "__dict__", None):
+            return value
+        rows = Collection(is_indexed=_VIEWS[cls].is_indexed)
+        elements = Elements(self.access, attribute.where, _emptied(value), rows, None)
+        self._opened.append(elements)
+        view: Any = _VIEWS[cls](elements)
+        elements.is_writable = True
+        if cls is deque:
+            view.extend(value)
+        else:
+            view.update(value)
+        elements.is_writable = not self.access.is_query
+        return view
+
+    def changes(self) -> list[Change]:
+        """Return what the code did to the rows. Raise `CodecError` if a value cannot be saved."""
+        self._require_no_lost_write()
+        access = self.access
+        moves: dict[str, str] = {}
+        changes: list[Change] = []
+        for name, value in self._values.items():
+            attribute = self._workspace.attributes[name]
+            is_loaded = isinstance(value, View) or name in self._loaded
+            view = value if is_loaded else self._split(attribute, value)
+            if not isinstance(view, View):
+                changes += self._save_value(name, attribute, value)
+                continue
+            access.claim(id(value), (str, attribute.where))
+            elements = elements_of(view)
+            elements.where = attribute.where
+            if elements.origin is None or not elements.rows.count:
+                changes += self._save_whole(name, attribute, elements)
+                continue
+            if elements.origin != name:
+                moves[name] = elements.origin
+            changes += elements.save(name)
+        self._workspace.report_large_rows(access.rows, changes)
+        if moves:
+            changes.insert(0, (MOVE, moves))
+        self._workspace.require_in_schema(changes, access.headers)
+        if changes and access.headers:
+            changes += intern_headers(access.rows, access.headers)
+        if self.timers is not None:
+            changes += self.timers.changes()
+        return changes
+
+    def large_defaults(self) -> list[Change]:
+        """Return the changes that give each large default its rows."""
+        changes: list[Change] = []
+        for name, attribute in self._workspace.attributes.items():
+            is_due = _is_large(attribute.default) and name not in self.access.rows.heads
+            if (
+                is_due
+                and name not in self._workspace.absent_names
+                and isinstance(view := self.get(name), View)
+            ):
+                changes += self._define(name, elements_of(view))
+        return changes + intern_headers(self.access.rows, self.access.headers)
+
+    def small_default(self, name: str) -> list[Change]:
+        """Return the changes that would store a default in empty rows, or none if it is large."""
+        attribute = self._workspace.attributes[name]
+        if _is_large(attribute.default):
+            return []
+        if isinstance(value := self.get(name), View):
+            changes = self._define(name, elements_of(value))
+        else:
+            changes = [(DEFINE, name, VALUE, self.access.encode(value, attribute.where))]
+        return [*changes, *intern_headers(self.access.rows, self.access.headers)]
+
+    def describe_large_row(self) -> str:
+        """Return a remark on the largest attribute that was read as one row, if that is large."""
+        sizes = ((len(cell), name) for name, cell in self._loaded.items() if type(cell) is bytes)
+        size, name = max(sizes, default=(0, ""))
+        if size <= _LARGE_ROW:
+            return ""
+        return (
+            f". {self._workspace.attributes[name].where} is one row of {size >> 10} KiB, which each "
+            "use reads whole. Move it to a deque or a Table in migrate(), which has no time limit"
+        )
+
+    def modified(self) -> list[str]:
+        """Return the attributes whose values a query modified. Reading a `defaultdict` may do that."""
+        names = {change[1] for change in self.changes()} & self._values.keys()
+        return sorted(name for name in names if not _may_fill(self._workspace.attributes[name]))
+
+    def _save_value(self, name: str, attribute: Attribute, value: Any) -> list[Change]:
+        old, default = self._loaded.get(name, UNSAVED), self._workspace.default_cells[name]
+        cell = self.access.save(value, old, attribute.where, (str, attribute.where))
+        if cell is old:
+            return []
+        if is_same_cell(cell, default):
+            return self._drop(name)
+        return [(DEFINE, name, VALUE, cell)]
+
+    def _save_whole(self, name: str, attribute: Attribute, elements: Elements) -> list[Change]:
+        changes = self._define(name, elements)
+        default = attribute.default
+        is_kept = _is_large(default) and name in self.access.rows.heads
+        if default.__class__ in _VIEWS and len(default) == elements.rows.count and not is_kept:
+            view = self._split(attribute, attribute.initial())
+            if isinstance(view, View) and pack(changes) == pack(
+                self._define(name, elements_of(view))
+            ):
+                return self._drop(name)
+        stored = self.access.rows.collections.get(name)
+        is_untouched = stored is elements.rows and not elements.resizes
+        return [] if is_untouched else changes
+
+    def _define(self, name: str, elements: Elements) -> list[Change]:
+        kind = INDEXED if elements.rows.is_indexed else SORTED
+        head = DEFINE, name, kind, self.access.encode(elements.empty, elements.where)
+        return [head, *elements.save(name)] if elements.rows.count else [head]
+
+    def _drop(self, name: str) -> list[Change]:
+        return [(DROP, name)] if name in self.access.rows.heads else []
+
+    def close(self) -> None:
+        """Leave the rows as they were found."""
+        self.access.close()
+        for elements in self._opened:
+            elements.close()
+
+
+def _not_in_force(what: str, version: int) -> CodecError:
+    return CodecError(
+        f"{what} cannot be stored, because version {version} is in force and lacks it. If it is new, "
+        f"give the machine a version above {version}, and check self.context.version before you "
+        "store it. If it is retired, leave it at its default"
+    )
+
+
+def _is_large(default: Any) -> bool:
+    return default.__class__ in _VIEWS and len(default) > _LARGE_DEFAULT
+
+
+def _may_fill(attribute: Attribute) -> bool:
+    classes = (class_in(part) for _, part in annotations_within(attribute.of))
+    return isinstance(attribute.default, defaultdict) or defaultdict in classes
+
+
+def _emptied(container: Any) -> Any:
+    cls = container.__class__
+    if cls is deque:
+        return deque[Any]((), container.maxlen)
+    if cls is defaultdict:
+        return defaultdict[Any, Any](container.default_factory)
+    return set[Any]() if cls is StableSet else cls()

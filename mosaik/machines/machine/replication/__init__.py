@@ -1,0 +1,7 @@
+"""A `Machine` in a running group: the leader runs its commands, and every member applies their effects.
+
+* `kind` is what the runtime sees of it. It builds the parts below.
+* `leader/` runs commands, migrations and timers.
+* `executor` applies the logged effects, with the `migration_parts`.
+* `code` compares the class with the records in the log.
+"""

@@ -1,0 +1,89 @@
+"""Applying the logged effects of a `Machine`. It runs no code of the application and decodes no class."""
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from mosaik.errors import ApplyError, InternalError, VersionNotInForce
+from mosaik.groups.encoded_result import EncodedResult
+from mosaik.groups.runtime.activity import CommandCounts
+from mosaik.groups.runtime.machine.executors.base import Executor
+from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.machines.machine.declarations.methods import name_in
+from mosaik.machines.machine.evaluation.effects import Status, decode_effects
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.protocol.state_machine import StateMachine
+from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.primitives.session_header import split_effects
+
+#: How the metrics name each `Status`.
+_OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected")
+
+
+class EffectsExecutor(Executor):
+    """Applies effects, and checks that the session table admits exactly the commands that the leader ran."""
+
+    def __init__(
+        self,
+        machine: StateMachine[Any, Any, Any],
+        runner: Runner,
+        sessions: SessionTable,
+        counts: CommandCounts,
+    ) -> None:
+        super().__init__(b"", sessions)
+        self._runner = runner
+        self._counts = counts
+        # During a rollout, the leader's result may have fields that this code lacks.
+        declared = (machine.command_type, machine.query_type, machine.result_type)
+        self._codecs = (sessions.codec, ResultCodec(declared, across_versions=True))
+        #: For each entry of the current chunk from `_first` on, its effects and what the metrics count.
+        self._effects: tuple[bytes | None, ...] = ()
+        self._outcomes: list[tuple[str, str] | None] = []
+        self._first = 0
+
+    def apply(self, chunk: Commands, version: int, until: float) -> list[Any]:
+        self._effects, payloads = zip(*map(split_effects, chunk.payloads), strict=True)
+        self._outcomes = [None] * len(payloads)
+        self._first = chunk.first
+        results = super().apply(replace(chunk, payloads=list(payloads)), version, until)
+        outcomes = self._outcomes[: len(results)]
+        if sum(map(bool, self._effects[: len(results)])) != sum(map(bool, outcomes)):
+            raise InternalError(f"the leader ran a command from {chunk.first} on that is refused")
+        self._counts.record_named(chunk.first, chunk.times_ms, outcomes)
+        self._effects = ()
+        return results
+
+    def _apply_commands(
+        self,
+        entries: Commands,
+        commands: list[bytes],
+        until: float,
+        encoded: dict[int, bytes] | None = None,
+    ) -> list[Any]:
+        results: list[Any] = []
+        for index, command in enumerate(commands, entries.first):
+            at = index - self._first
+            effects = decode_effects(self._effects[at] or self._refuse_missing(index))
+            result: Any = effects.result
+            self._outcomes[at] = name_in(command), _OUTCOMES[effects.status]
+            if effects.status is Status.TOO_NEW:
+                return results or [VersionNotInForce(result.decode())]
+            self._runner.apply(effects)
+            if type(result) is bytes:
+                if encoded is not None:
+                    encoded[len(results)] = result
+                result = EncodedResult(result, index, self._codecs)
+            results.append(result)
+            if self._must_yield(until):
+                break
+        return results
+
+    def _refuse_missing(self, index: int) -> bytes:
+        if self._effects[index - self._first] is not None:
+            raise InternalError(f"the leader did not run the command at index {index}")
+        raise ApplyError(
+            f"entry {index} is a command of mosaik 0.9, which this release does not run again. "
+            "Start the node with 0.9, and take a snapshot after the last command",
+            index=index,
+        )

@@ -1,0 +1,309 @@
+"""The evaluator: commands, the next log position and the time go in, and entries with effects come out.
+
+Theory of operation
+-------------------
+Only the leader runs a `Machine`'s code. A command's entry holds what it changed and returned, and replicas
+apply that. So the code may be random and may change, and the past stays as it was acknowledged.
+
+**Effects are valid at one position.** They were computed from the state after all earlier entries of the
+leader's log, the `Tip`. The driver asks the core for the next position, calls `Evaluator.step`, and appends
+the result in the same turn. The core asserts the position. Any log that holds the entry then holds the same
+entries before it (Log Matching, thesis §3.5). Committed effects therefore always apply, without a check.
+
+**The tip follows the log.** It is forked from the applied state when that has reached the end of the log,
+which has a committed entry of this term. It stays valid while every new entry is its own. After any other,
+such as a configuration or a version, it is forked again. It is dropped with the leadership, and when the
+applied state is replaced.
+
+**Admission comes first.** The tip has its own session table, which the same code feeds with the same
+entries as a replica's. A duplicate, a known idempotency key, a gap or a revoked caller is appended without
+running, and gets its answer when it is applied.
+
+**Nothing leaves the tip.** Its entries may never commit. So even a rejection or a failure is logged, and
+reaches the caller from the applied log. Queries, watches and snapshots see only the applied state. If the
+entry is lost, the next leader runs the command again: it takes effect once, but may run several times.
+
+**Order.** Batches wait in one queue, and are accepted in parts of one slice each. If one cannot be
+appended, the whole queue is refused, so that nothing overtakes it. The senders then retry.
+
+**Slow commands.** A command that outlasts an election would depose one leader after the other, and never
+commit. Its `Budget` fails it earlier. That cannot interrupt a sleep or a loop that touches no row, so the
+node also remembers the command, and fails it without running if it comes again.
+
+**Migrations** take the place of the tip, and commands wait for them; see `migration`.
+"""
+
+from collections import deque
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
+
+from mosaik.consensus import Accepted, Position, Refused, View
+from mosaik.errors import ApplyError
+from mosaik.groups.config import ConsensusConfig
+from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.leader.migration import Migration
+from mosaik.machines.machine.replication.leader.tip import FailureHandler, Tip
+from mosaik.machines.protocol.calls import text_of
+from mosaik.primitives.entry import HEADER_SIZE, EntryKind
+from mosaik.primitives.machine_record import machine_record_codec
+
+#: Nothing is evaluated while this many bytes of the evaluator's entries are not applied.
+MAX_UNAPPLIED_BYTES: Final = 32 << 20
+#: A queue with more bytes is refused. Senders that wait for their replies stay far below it.
+_MAX_QUEUED_BYTES: Final = 256 << 20
+#: The most commands that are offered to one slice. No further batch is added beyond these bytes.
+_SLICE_COMMANDS: Final = 256
+_SLICE_BYTES: Final = 1 << 20
+
+_ReplyHandler = Callable[[Accepted | Refused], None]
+
+
+@dataclass(slots=True)
+class _Batch:
+    """The commands of a batch that have not been evaluated."""
+
+    payloads: Sequence[bytes]
+    reply: _ReplyHandler
+    is_forwarded: bool
+
+
+class _Upgrade(NamedTuple):
+    version: int
+    record: bytes
+    on_failed: Callable[[ApplyError], None]
+    confirm: Callable[[], bool]
+
+
+class Proposal(NamedTuple):
+    """Entries that must be appended at the position of their step, and the replies to send after that."""
+
+    kind: EntryKind
+    payloads: Sequence[bytes]
+    replies: Sequence[Callable[[], None]] = ()
+    is_forwarded: bool = False
+
+
+class Evaluator:
+    """The queue of commands at the leader of a `Machine`. It only reads the applier.
+
+    ``spawn`` runs a function on another thread, and causes a step when that has returned.
+    """
+
+    def __init__(
+        self,
+        machine: AnyMachine,
+        runner: Runner,
+        applier: Applier,
+        spawn: Callable[[Callable[[], None]], None],
+        on_failed: FailureHandler,
+    ) -> None:
+        self._name = type(machine).__name__
+        self._runner = runner
+        self._applier = applier
+        self._spawn = spawn
+        slow: dict[Hashable, None] = {}
+        self._new_tip = partial(Tip, machine, runner, applier, slow, on_failed)
+        #: The cluster and the term in which this node is the leader.
+        self._office: tuple[bytes, int] | None = None
+        self._queue: deque[_Batch] = deque()
+        self._queued_bytes = 0
+        self._tip: Tip | None = None
+        self._upgrade: _Upgrade | None = None
+        self._migration: Migration | None = None
+        #: The value of `Applier.applied_bytes` once all proposals are applied.
+        self._proposed_bytes = 0
+        #: The applied index at the last step, if that had to wait.
+        self._waited_at: int | None = None
+        self._refuse_at = inf
+
+    @property
+    def has_work(self) -> bool:
+        """True if this node is the leader, and `step` may have something to do."""
+        is_due = self._queue or self._upgrade or not self._applier.is_prepared
+        return self._office is not None and bool(is_due)
+
+    @property
+    def has_forwarded(self) -> bool:
+        """True if another member is waiting for this one."""
+        return any(batch.is_forwarded for batch in self._queue)
+
+    @property
+    def deadline(self) -> float:
+        """The time of the next step, if it `has_work`."""
+        return self._refuse_at if self._waited_at == self._applier.applied else -inf
+
+    # -- inputs -------------------------------------------------------------------------------------
+
+    def follow(self, view: View | None) -> None:
+        """Give up on everything if this node's term as the leader has ended."""
+        office = (view.cluster_id, view.term) if view is not None and view.is_leader else None
+        if office != self._office:
+            self._office = office
+            self._upgrade = None
+            self.drop_tip()
+            self._refuse_queue("this replica is not the leader")
+
+    def drop_tip(self) -> None:
+        """Discard all that was derived from the applied state."""
+        if self._migration is not None:
+            self._migration.cancel()
+        self._migration = None
+        self._tip = None
+        self._waited_at = None
+
+    def submit(
+        self, payloads: Sequence[bytes], reply: _ReplyHandler, *, is_forwarded: bool
+    ) -> None:
+        """Queue valid commands. This node must be the leader. ``reply`` is never called at once."""
+        self._queue.append(_Batch(payloads, reply, is_forwarded))
+        self._queued_bytes += sum(map(len, payloads))
+
+    def upgrade(
+        self,
+        version: int,
+        record: bytes,
+        on_failed: Callable[[ApplyError], None],
+        confirm: Callable[[], bool],
+    ) -> None:
+        """Migrate to a version and append its record, unless the leadership ends first.
+
+        ``confirm`` is called just before that append. If it returns False, the migration is discarded.
+        """
+        self._upgrade = _Upgrade(version, record, on_failed, confirm)
+        self.drop_tip()
+
+    # -- one turn -----------------------------------------------------------------------------------
+
+    def step(
+        self, position: Position | None, now: float, settings: ConsensusConfig
+    ) -> Proposal | None:
+        """Work for one slice. Raise `ApplyError` if a hook fails at the start of a cluster."""
+        self._waited_at = None
+        if self._queued_bytes > _MAX_QUEUED_BYTES:
+            self._refuse_queue("the leader is overloaded")
+        proposal = None
+        if position is None and self._has_served():
+            self._refuse_queue("a leadership transfer is in progress, or the cluster is ending")
+        if position is None or self._must_wait(position):
+            self._waited_at = self._applier.applied
+        elif self._upgrade is not None or not self._applier.is_prepared:
+            proposal = self._migrate(position)
+        elif self._queue:
+            proposal = self._evaluate(position, settings.election_timeout)
+        if proposal is not None:
+            payloads = proposal.payloads
+            self._proposed_bytes += HEADER_SIZE * len(payloads) + sum(map(len, payloads))
+        self._limit_wait(now, settings.forward_timeout)
+        return proposal
+
+    def _has_served(self) -> bool:
+        """Return True if the core has given a position in this term, so that lacking one is no delay."""
+        return self._tip is not None or self._migration is not None
+
+    def _must_wait(self, position: Position) -> bool:
+        applier = self._applier
+        if applier.is_suspended or applier.mismatch is not None:
+            return True
+        if self._tip is not None and not _is_next(self._tip.index, position):
+            self._tip = None
+        if self._migration is not None and not self._migration.has_run:
+            return True
+        if self._tip is None and self._migration is None:
+            self._proposed_bytes = applier.applied_bytes
+            return not _is_next(applier.applied, position)
+        return self._proposed_bytes - applier.applied_bytes >= MAX_UNAPPLIED_BYTES
+
+    def _limit_wait(self, now: float, forward_timeout: float) -> None:
+        """Refuse a queue that does not move, before its senders give up with an unknown outcome."""
+        if now >= self._refuse_at:
+            work = "migrating the state" if self._migration else "applying its log"
+            self._refuse_queue(f"the leader is still {work}")
+        elif self._queue and (self._waited_at is not None or self._migration is not None):
+            self._refuse_at = min(self._refuse_at, now + forward_timeout / 2)
+
+    def _refuse_queue(self, reason: str) -> None:
+        queue, self._queue = self._queue, deque()
+        self._queued_bytes = 0
+        self._refuse_at = inf
+        for batch in queue:
+            batch.reply(Refused(0, None, reason))
+
+    def _evaluate(self, position: Position, election_timeout: float) -> Proposal | None:
+        self._refuse_at = inf  # A refusal must not overtake the replies of this step.
+        if self._tip is None:
+            self._tip = self._new_tip()
+        if not self._tip.copy_sessions():
+            return None
+        offered: list[bytes] = []
+        for batch in self._queue:
+            offered += batch.payloads[: _SLICE_COMMANDS - len(offered)]
+            if len(offered) == _SLICE_COMMANDS or sum(map(len, offered)) >= _SLICE_BYTES:
+                break
+        entries = self._tip.evaluate(offered, position, election_timeout)
+        self._queued_bytes -= sum(map(len, offered[: len(entries)]))
+        return self._dequeue(entries, position)
+
+    def _dequeue(self, entries: Sequence[bytes], position: Position) -> Proposal:
+        replies: list[Callable[[], None]] = []
+        is_forwarded = False
+        done = 0
+        while done < len(entries):
+            batch = self._queue[0]
+            count = min(len(batch.payloads), len(entries) - done)
+            accepted = Accepted(0, position.index + done, position.term, count)
+            replies.append(partial(batch.reply, accepted))
+            is_forwarded |= batch.is_forwarded
+            done += count
+            batch.payloads = batch.payloads[count:]
+            if not batch.payloads:
+                self._queue.popleft()
+        return Proposal(EntryKind.COMMAND, entries, replies, is_forwarded)
+
+    def _migrate(self, position: Position) -> Proposal | None:
+        migration = self._migration
+        upgrade = self._upgrade or self._version_in_force()
+        if migration is None:
+            self._migration = Migration(
+                self._runner, self._applier, position, upgrade.version, upgrade.record
+            )
+            self._spawn(self._migration.run)
+            return None
+        if len(migration.entries) <= 1:
+            self._migration = None
+            self._upgrade = None
+        if (cause := migration.error) is not None:
+            error = ApplyError(
+                f"{self._name} raised {type(cause).__name__} on its way to version {upgrade.version}, in "
+                f"{'migrate()' if self._applier.is_prepared else 'on_new_cluster() or migrate()'}: "
+                f"{text_of(cause)}",
+                index=position.index,
+            )
+            error.__cause__ = cause
+            upgrade.on_failed(error)
+            return None
+        kind, payload = migration.entries.popleft()
+        if kind is EntryKind.VERSION and not upgrade.confirm():
+            # An empty migration replaces the parts, which would otherwise hold up snapshots.
+            self._upgrade = self._version_in_force()
+            return None
+        return Proposal(kind, [payload])
+
+    def _version_in_force(self) -> _Upgrade:
+        record = self._applier.machine_record
+        return _Upgrade(
+            record.version, machine_record_codec.encode(record), _end_group, lambda: True
+        )
+
+
+def _is_next(index: int, position: Position) -> bool:
+    return position.index == index + 1
+
+
+def _end_group(error: ApplyError) -> None:
+    """A cluster that has just begun has no earlier state to go on with."""
+    message = f"{error}. Fix it on every node and restart them. The log is intact."
+    raise ApplyError(message, index=error.index) from error.__cause__

@@ -1,0 +1,57 @@
+"""One run of a `Machine`'s ``on_new_cluster`` and ``migrate`` on the leader.
+
+They may rewrite every row, so they run on a thread, on a fork of the applied state. Queries go on, and
+commands wait. Their effects become ``MIGRATION`` entries, which a ``VERSION`` entry ends. At the start of a
+cluster, that entry repeats the version in force. See also `mosaik.machines.machine.replication.migration_parts`.
+"""
+
+from collections import deque
+
+from mosaik.consensus import Position
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.migration_parts import encode_part
+from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.position import Cursor
+
+
+class Migration:
+    """The migration of the applied state to ``version``, whose encoded `MachineRecord` is ``record``.
+
+    Once it `has_run`, it has an `error` or the `entries` that remain to be appended.
+    """
+
+    def __init__(
+        self, runner: Runner, applier: Applier, position: Position, version: int, record: bytes
+    ) -> None:
+        self._runner = runner
+        self._isolation = applier.isolation
+        self._draft = runner.fork()
+        cursor = Cursor(position.term, position.index)
+        self._context = applier.context_at(position.time_ms)._replace(cursor=cursor, checksum=0)
+        self._version = version
+        self._record = record
+        self._budget = Budget()
+        self.entries: deque[tuple[EntryKind, bytes]] = deque()
+        self.error: BaseException | None = None
+        self.has_run = False
+
+    def run(self) -> None:
+        """Call the hooks. It blocks, and does not raise."""
+        try:
+            parts = self._isolation.run(
+                self._runner.prepare, self._draft, self._context, self._version, self._budget
+            )
+        except BaseException as error:  # noqa: BLE001 - application code may raise anything
+            self.error = error
+        else:
+            for number, part in enumerate(parts):
+                self.entries.append((EntryKind.MIGRATION, encode_part(part, is_first=not number)))
+            self.entries.append((EntryKind.VERSION, self._record))
+        del self._draft  # Freeing a large one must not fall to the event loop.
+        self.has_run = True
+
+    def cancel(self) -> None:
+        """End `run` at its next access to a row."""
+        self._budget.exhaust()

@@ -1,0 +1,114 @@
+"""`MachineLeader`, which connects the evaluator and the alarm to the event loop and the consensus core."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from mosaik.consensus import Accepted, Consensus, Submit
+from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.port import CorePort, Reply
+from mosaik.machines.machine.declarations.schedule import FireTimer
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.leader.alarm import Alarm
+from mosaik.machines.machine.replication.leader.evaluator import Evaluator, Proposal
+from mosaik.machines.protocol.calls import name_of
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds between two reports of one kind of failure. A traceback costs as much as dozens of commands.
+_REPORT_INTERVAL: Final = 1.0
+#: A slice of more seconds is followed by a pause. A commit or a query needs several iterations of the event
+#: loop, and would time out if each of them ran a slow command.
+_LONG_SLICE: Final = 0.1
+_PAUSE: Final = 0.02
+
+
+class MachineLeader:
+    """The work of a `Machine`'s leader. It does nothing while this node is not the leader."""
+
+    def __init__(
+        self,
+        port: CorePort,
+        machine: AnyMachine,
+        runner: Runner,
+        applier: Applier,
+        propose: Callable[[Any], asyncio.Future[Any]],
+    ) -> None:
+        self._port = port
+        self._runner = runner
+        self._applier = applier
+        self._loop = asyncio.get_running_loop()
+        self._alarm = Alarm(runner, port.turns, propose)
+        self.evaluator: Final = Evaluator(machine, runner, applier, self._spawn, self._on_failed)
+        self._resigned_term = 0
+        self._paused_until = -inf
+        #: The classes of the commands and exceptions that were reported in the current interval.
+        self._reported: set[tuple[type, type]] = set()
+        self._interval_end = -inf
+
+    def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
+        """Return the first input for the core's step with these clocks, if there is one."""
+        if not self.evaluator.has_work or now < self._paused_until:
+            return None
+        if self._applier.is_suspended:
+            self._resign_for_ready_member(core.view.term)
+        position = core.next_position(now, wall_ms)
+        proposal = self.evaluator.step(position, now, self._port.settings)
+        if proposal is None:
+            return None
+        if (end := self._loop.time()) > now + _LONG_SLICE:
+            self._paused_until = end + _PAUSE
+        token = self._port.expect(partial(_send_replies, proposal))
+        return Submit(token, proposal.payloads, proposal.kind, proposal.is_forwarded, position)
+
+    def _resign_for_ready_member(self, term: int) -> None:
+        """Hand over once another member has work. After a restart of all, they are restoring too."""
+        if term != self._resigned_term and self.evaluator.has_forwarded:
+            self._resigned_term = term
+            self._port.resign()
+
+    def schedule_work(self) -> None:
+        """Propose the timers that are due, and request the turns that are needed."""
+        port = self._port
+        if port.core is None or not port.core.view.is_leader:
+            return
+        if self.evaluator.has_work:
+            deadline = max(self.evaluator.deadline, self._paused_until)
+            if deadline <= self._loop.time():
+                port.turns.request()
+            else:
+                port.turns.request_by(deadline)
+        if port.config.consensus.safe_mode:
+            return
+        if self._applier.is_readable and (timer := self._runner.next_timer()) is not None:
+            now = self._loop.time()
+            self._alarm.poll(timer, now, port.core.log_time(now))
+
+    def _spawn(self, function: Callable[[], None]) -> None:
+        self._loop.run_in_executor(None, function).add_done_callback(lambda _: self._port.wake())
+
+    def _on_failed(self, index: int, command: object, error: BaseException) -> None:
+        activity = self._port.activity
+        activity.counters.commands_failed += 1
+        if (now := self._loop.time()) >= self._interval_end:
+            self._interval_end = now + _REPORT_INTERVAL
+            self._reported.clear()
+        kind: tuple[type, type] = (type(command), type(error))
+        if kind in self._reported:
+            return
+        self._reported.add(kind)
+        message = f"command {index} ({name_of(kind[0])}) failed with {type(error).__name__}"
+        activity.remember("command_failed", message, logging.WARNING)
+        if isinstance(command, FireTimer):
+            message += f", for the timer {command.key!r}"
+        extra = activity.log_fields("command_failed", index=index)
+        log.error("%s: %s", self._port.name, message, exc_info=error, extra=extra)
+
+
+def _send_replies(proposal: Proposal, reply: Reply) -> None:
+    if isinstance(reply, Accepted):  # Otherwise the group has ended within the step.
+        for send in proposal.replies:
+            send()

@@ -1,0 +1,179 @@
+"""The tip: the state of a `Machine` after the last entry of the leader's log. See `evaluator`."""
+
+import time
+from collections.abc import Callable, Hashable, Sequence
+from typing import Any, Final
+
+from mosaik.consensus import Position
+from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
+from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.executors.base import Executor
+from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.machines.machine.declarations.schedule import FireTimer
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.effects import Effects, Status, encode_effects
+from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
+from mosaik.machines.protocol.calls import text_of
+from mosaik.machines.protocol.state_machine import ApplyContext
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
+from mosaik.primitives.session_header import EFFECTS_OVERHEAD, SESSION_OVERHEAD, with_effects
+
+#: A slice lasts this many seconds, or this fraction of a short election timeout. It is longer than other
+#: work holds the loop, because each append costs the members as much as a hundred commands.
+_SLICE_SECONDS: Final = 0.02
+_SLICE_FRACTION: Final = 0.02
+#: A slice also ends with the command that takes its effects to this size.
+_SLICE_BYTES: Final = 1 << 20
+#: The bytes that an entry has for a command and its effects.
+_ROOM: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD - EFFECTS_OVERHEAD
+#: The rows of the session table to copy in one turn.
+_COPIED_PER_TURN: Final = 4096
+#: After effects of this size, the draft is forked again, so that it shares its memory with the applied rows.
+_REFORK_BYTES: Final = 1 << 20
+#: The most slow commands that a node remembers. Each takes at most the size of a timer's key.
+_MAX_SLOW: Final = 1024
+
+#: Gets the index, the command and its exception.
+FailureHandler = Callable[[int, object, BaseException], None]
+
+
+class Tip(Executor):
+    """A copy of the applied state, which commands advance ahead of their commit.
+
+    Create it when the whole log is applied. ``slow`` outlives it, and holds the commands that must not run
+    on this node again.
+
+    Attributes:
+        index: The last entry that it includes.
+    """
+
+    def __init__(
+        self,
+        machine: AnyMachine,
+        runner: Runner,
+        applier: Applier,
+        slow: dict[Hashable, None],
+        on_failed: FailureHandler,
+    ) -> None:
+        # The new table has no observers, which would acknowledge a command before its commit.
+        super().__init__(applier.context_at(0).group, SessionTable(machine))
+        self._sessions.load((), applier.sessions.keys.limits)
+        self._sessions.codec = applier.sessions.codec
+        self._uncopied = applier.sessions.export()
+        self._version = applier.version
+        self._applier = applier
+        self._runner = runner
+        self._slow = slow
+        self._on_failed = on_failed
+        self._decode = Codec[Any](machine.command_type, strict=True).decode
+        self._draft = runner.fork()
+        self._forked_at = applier.applied_bytes
+        self.index = applier.applied
+        #: The encoded effects of the current slice by index, and their size.
+        self._effects: dict[int, bytes] = {}
+        self._size = 0
+        self._budget = Budget()
+        self._election_timeout = 0.0
+
+    def copy_sessions(self) -> bool:
+        """Copy a part of the session table. Return True once the tip is complete."""
+        if self._uncopied:
+            self._sessions.extend(self._uncopied[:_COPIED_PER_TURN])
+            del self._uncopied[:_COPIED_PER_TURN]
+        return not self._uncopied
+
+    def evaluate(
+        self, payloads: list[bytes], position: Position, election_timeout: float
+    ) -> Sequence[bytes]:
+        """Run the first commands for one slice, and return their entries. Those must be appended."""
+        self._refork_if_due()
+        self._budget = Budget(election_timeout)  # Less than a slice precedes the last command.
+        self._election_timeout = election_timeout
+        self._size = 0
+        count = len(payloads)
+        times_ms = [position.time_ms] * count
+        chunk = Commands(position.index, position.term, payloads, [0] * count, times_ms)
+        until = time.perf_counter() + min(_SLICE_SECONDS, _SLICE_FRACTION * election_timeout)
+        done = len(self.apply(chunk, self._version, until))
+        self.index += done
+        effects, self._effects = self._effects, {}
+        numbered = enumerate(payloads[:done], position.index)
+        return [with_effects(effects.get(index, b""), payload) for index, payload in numbered]
+
+    def _refork_if_due(self) -> None:
+        applier = self._applier
+        has_grown = applier.applied_bytes >= self._forked_at + _REFORK_BYTES
+        if has_grown and applier.applied == self.index:
+            self._draft = self._runner.fork()
+            self._forked_at = applier.applied_bytes
+
+    def _must_yield(self, until: float) -> bool:
+        return (
+            self._size >= _SLICE_BYTES or self._budget.is_exhausted or time.perf_counter() > until
+        )
+
+    def _apply_commands(
+        self,
+        entries: Commands,
+        commands: list[bytes],
+        until: float,
+        encoded: dict[int, bytes] | None = None,
+    ) -> list[Any]:
+        results: list[Any] = []
+        isolated = self._applier.isolation.run
+        numbers = (
+            (run.session, run.sequence + at) for run in self._runs for at in range(run.count)
+        )
+        for command, context in zip(commands, self._contexts(entries), strict=True):
+            effects, logged, _ = isolated(self._run, command, context, next(numbers, None))
+            self._effects[context.cursor.index] = logged
+            self._size += len(logged)
+            if effects.status is Status.TOO_NEW:
+                return results or [VersionNotInForce("")]
+            if encoded is not None and type(effects.result) is bytes:
+                encoded[len(results)] = effects.result
+            results.append(effects.result)
+            if self._must_yield(until):
+                break
+        return results
+
+    def _run(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
+        """Run a command. ``number`` is its session and sequence number, or None."""
+        started = time.perf_counter()
+        try:
+            command = self._decode(payload)
+        except CodecError as error:  # A validator may have changed its mind since the submission.
+            failure = CommandFailed(f"CodecError: {text_of(error)}")
+            return _without_changes(Status.FAILED, self._sessions.codec.encode(failure))
+        if (refusal := self._applier.code.refusal(command, self._version)) is not None:
+            return _without_changes(Status.TOO_NEW, str(refusal).encode())
+        identity = self._identity(command, number)
+        if identity in self._slow:
+            self._budget.exhaust()
+        room = _ROOM - len(payload)
+        evaluated = self._runner.run(self._draft, command, context, self._budget, room)
+        has_stalled = time.perf_counter() - started > self._election_timeout / 2
+        if identity is not None and (has_stalled or self._budget.is_exhausted):
+            self._remember_slow(identity)
+        if evaluated.effects.status is Status.FAILED and evaluated.error is not None:
+            self._on_failed(context.cursor.index, command, evaluated.error)
+        return evaluated
+
+    def _identity(self, command: object, number: Hashable) -> Hashable:
+        """Return what a retry has in common with this command, or None if nothing retries it."""
+        if type(command) is FireTimer:
+            timer = self._draft.timer(command.key)
+            return timer and (timer.key, timer.due_ms)
+        return number
+
+    def _remember_slow(self, identity: Hashable) -> None:
+        self._slow[identity] = None
+        if len(self._slow) > _MAX_SLOW:
+            del self._slow[next(iter(self._slow))]
+
+
+def _without_changes(status: Status, result: bytes) -> Evaluated:
+    effects = Effects(status, result)
+    return Evaluated(effects, encode_effects(effects), None)

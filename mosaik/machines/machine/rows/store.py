@@ -1,0 +1,148 @@
+"""`Rows`: all state of a `Machine` but its events, the changes that the log holds, and snapshots.
+
+Each name has a *head*, which is a kind and a cell. For `VALUE`, the cell is the whole value. For the other
+kinds it is the empty container, and a `Collection` has the elements. An attribute without a head has its
+default. Names that start with "@" are mosaik's own.
+
+A snapshot depends only on the changes that were applied, and not on how rows are spread over leaves. So
+members with equal logs write equal bytes.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from operator import length_hint
+from typing import Any, Final
+
+import msgspec
+
+from mosaik.errors import CodecError
+from mosaik.machines.machine.rows.collection import Cell, Collection, Columns
+
+#: The kinds of heads. These numbers and the following ones are part of the log format.
+VALUE, SORTED, INDEXED = 0, 1, 2
+
+#: `(PUT, name, place, key, value)` stores a row.
+PUT: Final = 0
+#: `(DELETE, name, place)` removes a row.
+DELETE: Final = 1
+#: `(DEFINE, name, kind, cell)` sets a head, and removes all rows of that name.
+DEFINE: Final = 2
+#: `(DROP, name)` removes a head and its rows.
+DROP: Final = 3
+#: `(MOVE, {new: old})` renames collections, all at once.
+MOVE: Final = 4
+
+Change = Sequence[Any]
+
+#: What `Rows.size_of` counts for a number, and for the framing of any other cell.
+_CELL_BYTES: Final = 2
+_CHUNK_ROWS: Final = 1024
+_CHUNK_BYTES: Final = 256 << 10
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_head: Final = msgspec.msgpack.Decoder(tuple[str, int, Any, int] | None).decode
+_decode_columns: Final = msgspec.msgpack.Decoder(Columns).decode
+
+
+class Rows:
+    """The heads and the collections of a machine, by name."""
+
+    def __init__(self) -> None:
+        self.heads: Final[dict[str, tuple[int, Cell]]] = {}
+        self.collections: Final[dict[str, Collection]] = {}
+
+    def fork(self) -> "Rows":
+        """Return an independent copy, which another thread may use. It copies no row."""
+        fork = Rows()
+        fork.heads.update(self.heads)
+        fork.collections.update({name: each.fork() for name, each in self.collections.items()})
+        return fork
+
+    def value(self, name: str, default: Cell = None) -> Any:
+        """Return the cell of a head."""
+        head = self.heads.get(name)
+        return default if head is None else head[1]
+
+    def size_of(self, name: str) -> tuple[int, int]:
+        """Return the number of a head's rows and their approximate bytes, without reading them."""
+        if (collection := self.collections.get(name)) is None:
+            return 1, length_hint(self.value(name)) + _CELL_BYTES
+        return collection.count, collection.length + 2 * _CELL_BYTES * collection.count
+
+    def apply(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            operation = change[0]
+            if operation == PUT:
+                _, name, place, key, value = change
+                self.collections[name].put(place, key, value)
+            elif operation == DELETE:
+                self.collections[change[1]].delete(change[2])
+            elif operation == DEFINE:
+                self._define(change[1], change[2], change[3])
+            elif operation == DROP:
+                self.heads.pop(change[1], None)
+                self.collections.pop(change[1], None)
+            elif operation == MOVE:
+                moves = change[1].items()
+                self.heads.update({new: self.heads.pop(old) for new, old in moves})
+                self.collections.update({new: self.collections.pop(old) for new, old in moves})
+            else:
+                raise CodecError(f"the change of kind {operation!r:.20} needs a newer mosaik")
+
+    def _define(self, name: str, kind: int, cell: Cell) -> None:
+        self.heads[name] = kind, cell
+        if kind == VALUE:
+            self.collections.pop(name, None)
+        else:
+            self.collections[name] = Collection(is_indexed=kind == INDEXED)
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Fork the rows now, and return an iterator that encodes the fork."""
+        return self.fork()._drain()
+
+    def _drain(self) -> Iterator[bytes]:
+        for name, head in sorted(self.heads.items()):
+            collection = self.collections.get(name)
+            yield _encode((name, *head, 0 if collection is None else collection.count))
+            if collection is not None:
+                yield from _chunks_of(collection)
+        self.clear()
+        yield _encode(None)
+
+    def restore(self, chunks: Iterator[bytes]) -> None:
+        """Replace all rows. Take only the chunks that `snapshot` produced from the iterator."""
+        self.clear()
+        try:
+            while (head := _decode_head(next(chunks, b""))) is not None:
+                name, kind, cell, count = head
+                self._define(name, kind, cell)
+                while count and self.collections[name].count != count:
+                    self.collections[name].extend(*_decode_columns(next(chunks, b"")))
+        except msgspec.DecodeError as error:
+            raise CodecError(f"the snapshot is incomplete or malformed: {error}") from error
+
+    def clear(self) -> None:
+        """Remove everything, in small steps between which other threads can run."""
+        self.heads.clear()
+        while self.collections:
+            self.collections.popitem()[1].release()
+
+
+def _chunks_of(collection: Collection) -> Iterator[bytes]:
+    pending: list[list[Any]] = [[], [], []]
+    for columns in collection.scan():
+        for column, more in zip(pending, columns, strict=True):
+            column.extend(more)
+        if len(pending[0]) >= _CHUNK_ROWS:
+            yield from _encode_columns([column[:_CHUNK_ROWS] for column in pending])
+            pending = [column[_CHUNK_ROWS:] for column in pending]
+    if pending[0]:
+        yield from _encode_columns(pending)
+
+
+def _encode_columns(columns: list[list[Any]]) -> Iterator[bytes]:
+    half = len(columns[0]) // 2
+    if half and sum(sum(map(length_hint, column)) for column in columns[1:]) > _CHUNK_BYTES:
+        yield from _encode_columns([column[:half] for column in columns])
+        yield from _encode_columns([column[half:] for column in columns])
+    else:
+        yield _encode(columns)

@@ -1,0 +1,279 @@
+"""`Elements`: the rows of one container as Python objects, for one command or query.
+
+Theory of operation
+-------------------
+A value is decoded when it is first read, and then stays the one object of its row. The command may modify
+it in place, so all such objects are encoded when it ends.
+
+Rows are added and removed in the collection itself, so that lookups, lengths and order need no overlay. The
+first write to a place records what was there. That record gives the net changes, and undoes the writes.
+
+A query has no writes to follow, so it iterates whole leaves. Only a query shares decoded values with other
+readers: a command could force a change on a frozen record, and then fail.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from operator import itemgetter
+from typing import Any, Final, NoReturn
+
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.cells import is_own_cell, is_same_cell
+from mosaik.machines.machine.rows.collection import Cell, Collection, Columns, Row, split_key
+from mosaik.machines.machine.rows.store import DELETE, PUT, Change
+from mosaik.machines.machine.views.access import UNSAVED, Access, changed_by_query
+from mosaik.machines.protocol.calls import preview
+from mosaik.machines.values.keys import END
+from mosaik.machines.values.stream import unpack
+
+#: What an iteration yields.
+KEYS, VALUES, ITEMS = range(3)
+
+
+class _Ended:
+    def __getattr__(self, _name: str) -> NoReturn:
+        raise ConfigError(
+            "this container belongs to a command or query that has ended; keep a copy() instead"
+        )
+
+
+_ENDED: Final[Any] = _Ended()
+
+
+class Elements:
+    """The decoded values of a collection, and the writes to it. `where` names it in errors.
+
+    Attributes:
+        origin: The name under which the machine's rows have this collection. None if it is private.
+        empty: The real container without elements. It must not be modified.
+        resizes: How often a row was added or removed.
+    """
+
+    __slots__ = (
+        "_before",
+        "_objects",
+        "_writes",
+        "access",
+        "empty",
+        "is_writable",
+        "origin",
+        "resizes",
+        "rows",
+        "where",
+    )
+
+    def __init__(
+        self, access: Access, where: str, empty: Any, rows: Collection, origin: str | None
+    ) -> None:
+        self.access = access
+        self.where = where
+        self.empty = empty
+        self.rows = rows
+        self.origin = origin
+        self.is_writable = not access.is_query
+        self.resizes = self._writes = 0
+        self._objects: dict[Any, Any] = {}
+        self._before: dict[Any, Row | None] = {}
+
+    def row(self, place: Any) -> Row:
+        self.access.check()
+        row = self.rows.get(place)
+        assert row is not None
+        return row
+
+    def key(self, cell: Cell) -> Any:
+        if type(cell) is not bytes:
+            return cell
+        exact = split_key(cell)[1] if self.rows.is_indexed else cell
+        return self.access.decode(exact, self.where, True)
+
+    def value(self, place: Any, cell: Cell) -> Any:
+        if type(cell) is not bytes:
+            return cell
+        if (value := self._objects.get(place)) is None:
+            access = self.access
+            value = self._objects[place] = access.decode(cell, self.where, access.is_query)
+        return value
+
+    def get(self, place: Any) -> Any:
+        row = self.rows.get(place)
+        assert row is not None
+        return self.value(place, row[1])
+
+    def put(self, place: Any, key: Cell, value: Any) -> None:
+        if is_own_cell(value):
+            self._write(place, (key, value))
+            self._objects.pop(place, None)
+        else:
+            self._write(place, (key, UNSAVED))
+            self._objects[place] = value
+
+    def delete(self, place: Any) -> None:
+        self._write(place, None)
+        self._objects.pop(place, None)
+
+    def move(self, place: int, to: int) -> None:
+        """Move a row to a free place, without decoding it."""
+        row = self.row(place)
+        self._write(place, None)
+        self._write(to, row)
+        if place in self._objects:
+            self._objects[to] = self._objects.pop(place)
+
+    def beyond(self, side: int) -> int:
+        """Return the place before the first row for side 0, and after the last for side -1."""
+        return int(self.rows.end(side)) + (1 if side else -1) if self.rows.count else 0
+
+    def _write(self, place: Any, row: Row | None) -> None:
+        self._begin_write()
+        old = self.rows.delete(place) if row is None else self.rows.put(place, *row)
+        if self.origin is not None:
+            self._before.setdefault(place, old)
+        if old is None or row is None:
+            self.resizes += 1
+
+    def _begin_write(self) -> None:
+        self.access.check()
+        if not self.is_writable:
+            raise changed_by_query(f"modified {self.where}")
+        self._writes += 1
+
+    def clear(self) -> None:
+        self._begin_write()
+        self.resizes += bool(self.rows.count)
+        self._undo()
+        self._objects.clear()
+        self.rows = Collection(is_indexed=self.rows.is_indexed)
+        self.origin = None
+
+    def make_private(self) -> None:
+        """Continue on a fork, so that a query's writes reach no other reader."""
+        if self.origin is not None:
+            self.rows = self.rows.fork()
+            self.origin = None
+
+    def iterate(
+        self, what: int, reverse: bool, on_resize: str, low: Any = None, high: Any = None
+    ) -> Iterator[Any]:
+        """Iterate within bounds. If `on_resize` is a message, a change of size raises it."""
+        if self.is_writable:
+            return self._follow(what, reverse, on_resize, self.resizes, [low, high])
+        leaves = self.rows.scan(low, high, reverse=reverse)
+        return chain.from_iterable(self._read(what, leaves, on_resize, self.resizes))
+
+    def _read(
+        self, what: int, leaves: Iterator[Columns], on_resize: str, resizes: int
+    ) -> Iterator[Iterable[Any]]:
+        for places, cells, values in leaves:
+            self.access.check()
+            keys = self._keys(cells) if what != VALUES and self.rows.has_encoded_keys else cells
+            if what == KEYS:
+                yield keys
+            else:
+                decoded = self._decoded(places, values) if self.rows.has_encoded_values else values
+                yield decoded if what == VALUES else zip(keys, decoded, strict=False)
+            if self.resizes != resizes:
+                raise RuntimeError(on_resize)
+
+    def _keys(self, cells: list[Any]) -> Iterable[Any]:
+        exact = map(itemgetter(1), map(split_key, cells)) if self.rows.is_indexed else cells
+        return self.access.codec.cached(cells, exact) or map(self.key, cells)
+
+    def _decoded(self, places: list[Any], cells: list[Cell]) -> Iterable[Any]:
+        return self.access.codec.cached(cells, cells) or self._decode_each(places, cells)
+
+    def _decode_each(self, places: list[Any], cells: list[Any]) -> Iterator[Any]:
+        """Do `value` for each row, with a shortcut for as long as they are flat mutable records."""
+        objects, builders = self._objects, self.access.codec.mutable_builders
+        rows = zip(places, cells, strict=False)
+        for place, cell in rows:
+            if type(cell) is not bytes or place in objects:
+                yield self.value(place, cell)
+            elif (build := builders.get((parts := unpack(cell)).pop())) is None:
+                yield self.value(place, cell)
+                break
+            else:
+                objects[place] = value = build(parts)
+                yield value
+        for place, cell in rows:
+            self.access.check()
+            yield self.value(place, cell)
+
+    def _follow(
+        self, what: int, reverse: bool, on_resize: str, resizes: int, bounds: list[Any]
+    ) -> Iterator[Any]:
+        """Iterate while the caller may write. Each round of the outer loop searches its place anew."""
+        while not on_resize or self.resizes == resizes:
+            if (columns := next(self.rows.scan(*bounds, reverse=reverse), None)) is None:
+                return
+            resizes, writes = self.resizes, self._writes
+            place: Any = None
+            for place, key, scanned in zip(*columns, strict=False):
+                self.access.check()
+                if what == KEYS:
+                    yield self.key(key)
+                else:
+                    cell = scanned if self._writes == writes else self.row(place)[1]
+                    value = self.value(place, cell)
+                    yield value if what == VALUES else (self.key(key), value)
+                if self.resizes != resizes:
+                    break
+            if reverse:
+                bounds[1] = place
+            else:
+                bounds[0] = place + END if isinstance(place, bytes) else place + 1
+        raise RuntimeError(on_resize)
+
+    def save(self, name: str) -> list[Change]:
+        """Return the net changes, for rows of that name. A private collection starts from no rows."""
+        changes: list[Change] = []
+        before, objects, get = self._before, self._objects, self.rows.get
+        places: Iterable[Any] = objects
+        if self.origin is None:
+            places = chain.from_iterable(columns[0] for columns in self.rows.scan())
+        elif before:
+            places = chain(before, (place for place in objects if place not in before))
+        describe, path = self._describe, self.where + "[value]"
+        for place in places:
+            row = get(place)
+            old = None if self.origin is None else before.get(place, row)
+            if row is None:
+                if old is not None:
+                    changes.append((DELETE, name, place))
+                continue
+            key, cell = row
+            if place in objects:
+                cell = self.access.save(objects[place], cell, path, (describe, place))
+            else:
+                self.access.check()
+            if old is row:
+                is_same = cell is row[1]
+            else:
+                is_same = old is not None and all(map(is_same_cell, old, (key, cell)))
+            if not is_same:
+                changes.append((PUT, name, place, key, cell))
+        return changes
+
+    def _describe(self, place: Any) -> str:
+        key = self.row(place)[0]
+        is_position = key is None and isinstance(place, int)
+        return (
+            f"{self.where}[{preview(place - self.rows.end(0) if is_position else self.key(key))}]"
+        )
+
+    def _undo(self) -> None:
+        while self._before:
+            place, row = self._before.popitem()
+            if row is None:
+                self.rows.delete(place)
+            else:
+                self.rows.put(place, *row)
+
+    def close(self) -> None:
+        """Undo all writes, and refuse any further use."""
+        self._undo()
+        self.rows = self.access = _ENDED
+        if not self.is_writable:
+            self._objects.clear()
+        while self._objects:  # A migration lets the event loop run between these steps.
+            self._objects.popitem()

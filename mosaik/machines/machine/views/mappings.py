@@ -1,0 +1,301 @@
+"""The views of `dict`, its three subclasses, and `Table`.
+
+The places of a dict are serial numbers, which keep the order of insertion. Those of a table are its keys.
+"""
+
+# The stubs of `operator` leave some of its functions untyped.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false
+
+import operator
+from collections import Counter
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from itertools import islice
+from typing import Any, ClassVar, Final
+
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.cells import is_own_cell
+from mosaik.machines.machine.rows.collection import Cell, join_key
+from mosaik.machines.machine.views.elements import ITEMS, KEYS, VALUES
+from mosaik.machines.machine.views.view import View, calling_frame, on_copy, real, reflected
+from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
+from mosaik.machines.values.table import Table
+
+_MISSING: Final[Any] = object()
+
+
+class _Column:
+    """What `keys()`, `values()` and `items()` have in common."""
+
+    _mapping: Any
+    _what: ClassVar[int]
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._mapping._iterate(self._what, False))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return iter(self._mapping._iterate(self._what, True))
+
+    def __repr__(self) -> str:
+        copy = self._mapping.copy()
+        return repr((copy.keys, copy.values, copy.items)[self._what]())
+
+
+class _Keys(_Column, KeysView[Any]):
+    _what = KEYS
+
+
+class _Values(_Column, ValuesView[Any]):
+    _what = VALUES
+
+
+class _Items(_Column, ItemsView[Any, Any]):
+    _what = ITEMS
+
+    def __contains__(self, item: Any) -> bool:
+        if not issubclass(item.__class__, tuple) or len(item) != 2:
+            return False
+        value = self._mapping.get(item[0], _MISSING)  # A subscript would fill a `defaultdict`.
+        return bool(value is item[1] or value == item[1])
+
+
+class _MappingView(View, MutableMapping[Any, Any]):
+    __slots__ = ()
+    _on_resize: ClassVar[str] = ""
+
+    def _iterate(self, what: int, reverse: bool) -> Iterator[Any]:
+        return self._elements.iterate(what, reverse, self._on_resize)
+
+    def __missing__(self, key: Any) -> Any:
+        raise KeyError(key)
+
+    def __contains__(self, key: object) -> bool:
+        return self._find(key) is not None
+
+    def __getitem__(self, key: Any) -> Any:
+        place = self._find(key)
+        return self.__missing__(key) if place is None else self._elements.get(place)
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        place = self._find(key)
+        return default if place is None else self._elements.get(place)
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        if (place := self._find(key)) is None:
+            self._add(key, value)
+        else:
+            self._elements.put(place, self._elements.row(place)[0], value)
+
+    def setdefault(self, key: Any, default: Any = None) -> Any:
+        if (place := self._find(key)) is not None:
+            return self._elements.get(place)
+        self._add(key, default)
+        return default
+
+    def __delitem__(self, key: Any) -> None:
+        if (place := self._find(key)) is None:
+            raise KeyError(key)
+        self._elements.delete(place)
+
+    def pop(self, key: Any, default: Any = _MISSING) -> Any:
+        if (place := self._find(key)) is None:
+            if default is _MISSING:
+                raise KeyError(key)
+            return default
+        value = self._elements.get(place)
+        self._elements.delete(place)
+        return value
+
+    def popitem(self) -> tuple[Any, Any]:
+        return self._pop_end(-1)
+
+    def _pop_end(self, side: int) -> tuple[Any, Any]:
+        if not self:
+            self.copy().popitem()  # raises the real error
+        elements = self._elements
+        place = elements.rows.end(side)
+        item = elements.key(elements.row(place)[0]), elements.get(place)
+        elements.delete(place)
+        return item
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._iterate(KEYS, False)
+
+    def __reversed__(self) -> Iterator[Any]:
+        return self._iterate(KEYS, True)
+
+    def keys(self) -> KeysView[Any]:
+        return _Keys(self)
+
+    def values(self) -> ValuesView[Any]:
+        return _Values(self)
+
+    def items(self) -> ItemsView[Any, Any]:
+        return _Items(self)
+
+    def copy(self) -> Any:
+        copy = self._elements.empty.copy()
+        copy.update(dict(self.items()))
+        return copy
+
+
+class TableView(_MappingView, Table[Any, Any]):
+    """Stands for a `Table`."""
+
+    __slots__ = ("_elements",)
+
+    def _end(self, side: int) -> bytes:
+        return bytes(self._elements.rows.end(side))
+
+    def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
+        return self._elements.iterate(ITEMS, reverse, "", low, high)
+
+
+def _identity(key: Any) -> Cell:
+    """Return what the index has for a key, and for all keys that equal it."""
+    plain = key
+    if isinstance(key, str):
+        plain = key if type(key) is str else str.__str__(key)
+    elif isinstance(key, int) or (isinstance(key, float) and key.is_integer()):
+        plain = int(key)
+    else:
+        return place_of(key)
+    return plain if is_own_cell(plain) else place_of(key)
+
+
+class DictView(_MappingView):
+    """Stands for a `dict`."""
+
+    __slots__ = ("_elements",)
+    is_indexed = True
+    _on_resize = "dictionary changed size during iteration"
+
+    def _find(self, key: Any) -> Any:
+        elements = self._elements
+        elements.access.check()
+        if type(key) is str and key.isascii():
+            return elements.rows.find(key)
+        place = elements.rows.find(identity := _identity(key))
+        if place is not None and type(identity) is bytes and MEMBER in identity:
+            require_same_key(elements.key(elements.row(place)[0]), key)
+        return place
+
+    def _add(self, key: Any, value: Any) -> None:
+        elements, cell = self._elements, _identity(key)
+        if cell is not key:
+            cell = join_key((cell, elements.access.encode(key, f"{elements.where}[key]")))
+        elements.put(elements.beyond(-1), cell, value)
+
+    def __str__(self) -> str:
+        # `json.dumps(view, default=str)` would write one string, where a dict gives an object.
+        if calling_frame().f_globals.get("__name__") == "json.encoder":
+            raise TypeError("a DictView is not JSON serializable")
+        return repr(self)
+
+    def fromkeys(self, *arguments: Any) -> Any:
+        return self._elements.empty.fromkeys(*arguments)
+
+    __or__ = on_copy(operator.or_)
+    __ror__ = reflected(operator.or_)
+
+    def __ior__(self, other: Any) -> Any:  # type: ignore[misc]  # `__or__` is untyped
+        self.update(other)
+        return self
+
+
+class OrderedDictView(DictView):
+    """Stands for an `OrderedDict`."""
+
+    __slots__ = ()
+    _on_resize = "OrderedDict mutated during iteration"
+
+    def _iterate(self, what: int, reverse: bool) -> Iterator[Any]:
+        # Unlike a dict, it may change after its last item.
+        return islice(super()._iterate(what, reverse), len(self))
+
+    def popitem(self, last: bool = True) -> tuple[Any, Any]:
+        return self._pop_end(-1 if last else 0)
+
+    def move_to_end(self, key: Any, last: bool = True) -> None:
+        elements, side = self._elements, -1 if last else 0
+        if (place := self._find(key)) is None:
+            raise KeyError(key)
+        if place != elements.rows.end(side):
+            elements.move(place, elements.beyond(side))
+
+
+class DefaultDictView(DictView):
+    """Stands for a `defaultdict`. The keys that a query adds by reading them end with the query."""
+
+    __slots__ = ()
+
+    @property
+    def default_factory(self) -> Any:
+        return self._elements.empty.default_factory
+
+    @default_factory.setter
+    def default_factory(self, _factory: Any) -> None:
+        raise ConfigError(
+            f"the factory of {self._elements.where} cannot change; assign a new defaultdict instead"
+        )
+
+    def __missing__(self, key: Any) -> Any:
+        if self.default_factory is None:
+            raise KeyError(key)
+        elements, value = self._elements, self.default_factory()
+        if not (was_writable := elements.is_writable):
+            elements.make_private()
+        elements.is_writable = True
+        try:
+            self[key] = value
+        finally:
+            elements.is_writable = was_writable
+        return value
+
+
+_COUNTER: Final = vars(Counter)
+
+
+class CounterView(DictView):
+    """Stands for a `Counter`, and borrows those of its methods that work on any mapping."""
+
+    __slots__ = ()
+
+    def __missing__(self, key: Any) -> Any:
+        return 0
+
+    def __delitem__(self, key: Any) -> None:
+        self.pop(key, None)
+
+    def update(self, counts: Any = None, /, **named: Any) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
+        given: Any = real(counts)
+        if not isinstance(counts, Mapping):
+            for key in () if counts is None else counts:
+                self[key] += 1
+        elif self:
+            for key, count in given.items():
+                self[key] = count + self[key]
+        else:
+            super().update(given)
+        if named:
+            self.update(named)
+
+    total = _COUNTER["total"]
+    most_common = _COUNTER["most_common"]
+    elements = _COUNTER["elements"]
+    subtract = _COUNTER["subtract"]
+    _keep_positive = _COUNTER["_keep_positive"]
+    __pos__ = _COUNTER["__pos__"]
+    __neg__ = _COUNTER["__neg__"]
+    __iadd__ = _COUNTER["__iadd__"]
+    __isub__ = _COUNTER["__isub__"]
+    __iand__ = _COUNTER["__iand__"]
+    __ior__ = _COUNTER["__ior__"]
+    __add__ = on_copy(operator.add)
+    __sub__ = on_copy(operator.sub)
+    __and__ = on_copy(operator.and_)
+    __eq__ = on_copy(operator.eq)
+    __lt__ = on_copy(operator.lt)
+    __le__ = on_copy(operator.le)
+    __gt__ = on_copy(operator.gt)
+    __ge__ = on_copy(operator.ge)
+    __hash__: ClassVar[Any] = None

@@ -1,0 +1,135 @@
+"""The base class of all views.
+
+A view does not derive from the container it stands for, because code in C, such as a JSON encoder, would
+read the empty base object. Such code raises `TypeError` instead. Like `weakref.proxy`, a view reports the
+real `__class__`, so `isinstance` holds, and it is copied, saved and returned as the real container.
+
+An operation that reads every element anyway runs on a real copy, which makes its answer Python's own.
+"""
+
+import dis
+import operator
+import re
+import sys
+from collections.abc import Callable
+from reprlib import recursive_repr
+from types import FrameType
+from typing import Any, ClassVar, Final
+
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.machines.protocol.calls import text_of
+from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
+
+#: How code in C complains of a view. `json` names its `__class__`, and others its type.
+_COMPLAINT: Final = re.compile(r"(Dict|Counter|Set|Deque)View\b|([dD]ict|Counter) is not JSON")
+#: The function for the bytecode instruction of each augmented assignment.
+_AUGMENTED: Final[dict[bytes, Callable[[Any, Any], Any]]] = {
+    bytes([each.opcode, each.arg or 0]): getattr(operator, name)
+    for sign, name in {"+": "iadd", "-": "isub", "&": "iand", "|": "ior", "^": "ixor"}.items()
+    for each in dis.get_instructions(compile(f"a {sign}= b", "", "exec"))
+    if each.opname == "BINARY_OP"
+}
+
+
+def add_remedy(error: Exception) -> None:
+    """Extend the message of a `TypeError` with which a function refused a view."""
+    if type(error) is TypeError and _COMPLAINT.search(text := text_of(error)):
+        error.args = (f"{text}. This attribute of a Machine is a view of rows; pass its copy()",)
+
+
+def real(value: Any) -> Any:
+    """Return a shallow copy of a view as its real container, and any other value as it is."""
+    return value.copy() if isinstance(value, View) else value
+
+
+def on_copy(operation: Callable[[Any, Any], Any]) -> Any:
+    """Return a method that applies a binary operator to real containers."""
+
+    def method(self: Any, other: Any) -> Any:
+        return operation(self.copy(), real(other))
+
+    return method
+
+
+def reflected(
+    operation: Callable[[Any, Any], Any],
+    operand: Callable[[Any, Any], Any] = lambda view, _: view.copy(),
+) -> Any:
+    """Do `on_copy` for a view on the right. `operand` returns what matters of it to the left side.
+
+    Python also calls this method for `members -= view`, which must modify `members`, because a row may
+    hold that set. Only the caller's instruction tells it from `members - view`.
+    """
+
+    def method(self: Any, other: Any) -> Any:
+        frame = calling_frame()
+        instruction = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
+        return _AUGMENTED.get(instruction, operation)(real(other), operand(self, other))
+
+    return method
+
+
+def calling_frame() -> FrameType:
+    """Return the frame that called the current function."""
+    return sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
+
+
+class View:
+    """A container whose elements are rows. It `is_indexed` if a key does not determine its place."""
+
+    __slots__ = ()
+    is_indexed: ClassVar[bool] = False
+    _elements: Elements
+
+    def __init__(self, elements: Elements) -> None:
+        self._elements = elements  # type: ignore[misc]  # Each subclass has the slot.
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+        return self._elements.empty.__class__
+
+    def copy(self) -> Any:
+        raise NotImplementedError
+
+    def __copy__(self) -> Any:
+        return self.copy()
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return self.copy().__reduce_ex__(max(protocol, 2))
+
+    def __len__(self) -> int:
+        return self._elements.rows.count
+
+    def __eq__(self, other: Any) -> bool:
+        if isinstance(other, self.__class__) and len(self) != len(other):
+            return False
+        return bool(self.copy() == real(other))
+
+    __hash__: ClassVar[Any] = None
+
+    @recursive_repr()
+    def __repr__(self) -> str:
+        return repr(self.copy())
+
+    def clear(self) -> None:
+        self._elements.clear()
+
+    def _find(self, key: Any) -> Any:
+        """Return the place of a key's row, or None."""
+        elements, place = self._elements, place_of(key)
+        elements.access.check()
+        if (row := elements.rows.get(place)) is None:
+            return None
+        if MEMBER in place:
+            require_same_key(elements.key(row[0]), key)
+        return place
+
+    def _add(self, key: Any, value: Any) -> None:
+        """Add the row of a new key."""
+        elements = self._elements
+        elements.put(place_of(key), elements.access.encode(key, f"{elements.where}[key]"), value)
+
+
+def elements_of(view: View) -> Elements:
+    """Return a view's rows. As an attribute, the name would hide `Counter.elements`."""
+    return view._elements  # pyright: ignore[reportPrivateUsage]

@@ -1,0 +1,420 @@
+"""Events, the bounded history in which a state machine keeps them, and the requests that read it.
+
+Theory of operation
+-------------------
+Revisions are consecutive, and each has at least one event. A `Machine` takes a revision per event. In a
+`KeyValue` store, all events of a command share one. A revision may then be too large for a page, so a
+position is a revision and the number of events to ``skip`` in the next one.
+
+The history keeps or drops a revision as a whole. It drops the oldest one only when the others alone
+reach a limit. Otherwise one large delete would leave every watcher behind at once.
+
+The history is replicated state. Only commands add to it, every member drops the same old events,
+and snapshots include it. So a watcher can continue on any member. A slow one delays nobody: it either finds
+its next event, there or among the member's `Holds`, or gets `Compacted`.
+So does a revision of an earlier cluster, because `EventHistory.start_at` continues above it.
+"""
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from itertools import accumulate, chain, groupby, islice
+from operator import attrgetter
+from typing import Final, Generic, Protocol, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik.errors import CodecError, Compacted, ConfigError
+from mosaik.machines.protocol.holds import Holds, Scope
+from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
+from mosaik.primitives.encoding.codec import Codec, PlainCodec
+
+V_co = TypeVar("V_co", covariant=True)
+
+#: The first character of the keys that `KeyValue` itself uses. No other key contains it.
+INTERNAL: Final = "\U0010ff00"
+#: The most events in one page.
+MAX_PAGE_EVENTS: Final = 1000
+#: A page ends with the event that takes it to this many bytes.
+MAX_PAGE_BYTES: Final = 256 << 10
+#: The longest time that a request may wait, in seconds.
+MAX_WAIT: Final = 60.0
+#: The bytes of events that are kept however small the state is.
+MIN_HISTORY_BYTES: Final = 4 << 20
+#: The most events that one request examines. That takes about a millisecond.
+MAX_SCANNED: Final = 5000
+
+
+class Item(
+    msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False, forbid_unknown_fields=True
+):
+    """A key of a `KeyValue` store with its value.
+
+    Attributes:
+        key: The key.
+        value: The value.
+        revision: The revision of the last put of this key.
+        lease: The id of the lease whose end deletes the key, or 0. A key with a TTL has its own.
+        create_revision: The revision of the put that created the key.
+        version: The number of puts since the key last did not exist.
+    """
+
+    key: str
+    value: bytes
+    revision: int
+    lease: int
+    create_revision: int
+    version: int
+
+
+class Event(msgspec.Struct, Generic[V_co], frozen=True, array_like=True, gc=False):
+    """One change of a state machine.
+
+    Attributes:
+        revision: The revision of the change. In a `KeyValue` store, the changes of one command share
+            it. To resume a watch, save `Watch.revision` instead.
+        key: The key that changed, or the key under which a `Machine` emitted the event.
+        value: The new value. In a `KeyValue` store, None means that the key was deleted or expired.
+        previous: The item that was replaced or deleted, if the watch has asked for details.
+        lease: The new item's lease or 0, if the watch has asked for details.
+    """
+
+    revision: int
+    key: str
+    value: V_co
+    previous: Item | None = None
+    lease: int | None = None
+
+    @property
+    def item(self) -> Item | None:
+        """The item that was put, if the watch has asked for details."""
+        if self.lease is None or not isinstance(self.value, bytes):
+            return None
+        old = self.previous
+        created, version = (old.create_revision, old.version) if old else (self.revision, 0)
+        return Item(self.key, self.value, self.revision, self.lease, created, version + 1)
+
+
+StoredEvent = Event[bytes | None]
+
+
+class EventRequest(msgspec.Struct, frozen=True, array_like=True):
+    """A request for the events of `key`, or with `prefix` of all keys that start with it.
+
+    It asks for 1 to 1,000 events with a revision above `since`, and waits 0 to 60 seconds for one. A `since`
+    of 0 asks for every event that there has been. With None, the reply has no events and gives the current
+    revision, as of a linearizable read. `skip` is that of the previous page. With `details`, the events
+    have `Event.previous` and `Event.item`.
+    """
+
+    key: str = ""
+    prefix: bool = True
+    since: int | None = None
+    limit: int = MAX_PAGE_EVENTS
+    wait: float = 5.0
+    skip: int = 0
+    details: bool = False
+
+    def __post_init__(self) -> None:
+        if self.since is not None and self.since < 0:
+            raise ConfigError(f"since must be a revision of 0 or more, not {self.since}")
+        if not 0 <= self.skip < 1 << 31:
+            raise ConfigError(f"skip must be that of the previous page, not {self.skip}")
+        if not 1 <= self.limit <= MAX_PAGE_EVENTS:
+            raise ConfigError(f"limit must be from 1 to {MAX_PAGE_EVENTS}, not {self.limit}")
+        if not 0 <= self.wait <= MAX_WAIT:
+            raise ConfigError(f"wait must be from 0 to {MAX_WAIT:g} seconds, not {self.wait}")
+
+
+class EventPage(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The reply to an `EventRequest`: the matching events, in order.
+
+    It covers everything up to `revision`, and the first `skip` events of the next revision. That position
+    also advances past events that do not match.
+    """
+
+    events: tuple[Event[bytes | None], ...]
+    revision: int
+    skip: int = 0
+
+    def next_request(self, request: EventRequest) -> EventRequest:
+        """Return the request that continues after this page."""
+        return replace(request, since=self.revision, skip=self.skip)
+
+
+class Follower(Protocol):
+    """The receiver of the events that a member pushes to one request."""
+
+    def add(self, page: EventPage, cluster: bytes, /) -> None:
+        """Take a part of a page, which comes from the cluster with this id."""
+
+    def is_awaited(self) -> bool:
+        """Return True if a reader waits. Otherwise the request may be cancelled to make room."""
+        ...
+
+
+def size_of(event: StoredEvent) -> int:
+    """Return the bytes that an event counts towards the limits of a page and of the history."""
+    size = len(event.key) + len(event.value or b"")
+    return size if event.previous is None else size + len(event.previous.value)
+
+
+_revision_of: Final = attrgetter("revision")
+#: Takes the place of a dropped event, until so many have gathered that the others are moved up.
+_DROPPED: Final[StoredEvent] = Event(0, "", None)
+_MAX_DROPPED: Final = 4096
+#: The revision, the beginning, and the number of events that are kept.
+_Header = tuple[int, int, int]
+_header_codec: Final[Codec[_Header]] = PlainCodec(_Header)
+
+
+class EventHistory:
+    """The most recent events of a state machine. See `Internals.event_history`.
+
+    The limits must be equal on all members, and the oldest revision may exceed them. `max_bytes` counts keys,
+    values and previous values. Beyond `min_bytes`, the limit is `state_bytes`, which the machine maintains.
+    `has_internal_keys` hides the keys that start with `INTERNAL` from requests for all keys.
+
+    Attributes:
+        revision: That of the newest event, or that at which the cluster started.
+        compacted: The newest revision that was dropped. It is the lowest valid ``since``.
+        pending: The events of the command that is being applied, until `commit`.
+        before_drop: This member's readers, which are not part of the state. Each is called with the next
+            value of `compacted`, during a command. It is their last chance to scan those events.
+        holds: What this member keeps for its readers. It is no part of the state, and None outside a group.
+    """
+
+    def __init__(
+        self,
+        max_events: int = 100_000,
+        max_bytes: int = MIN_HISTORY_BYTES,
+        *,
+        min_bytes: int | None = None,
+        has_internal_keys: bool = False,
+    ) -> None:
+        if max_events < 1 or max_bytes < 1:
+            raise ConfigError(
+                f"the limits of an event history must be positive, not {max_events} events "
+                f"and {max_bytes} bytes"
+            )
+        self.default_limits: Final = max_events, min_bytes or max_bytes, max_bytes
+        self.set_limits(0, 0)
+        self.holds: Holds[StoredEvent] | None = None
+        self.state_bytes = 0
+        self._has_internal_keys: Final = has_internal_keys
+        self.pending: Final[list[StoredEvent]] = []
+        self.before_drop: Final[list[Callable[[int], None]]] = []
+        self.clear()
+
+    def set_limits(self, max_events: int, max_bytes: int) -> None:
+        """Replace the constructor's limits, or return to one with 0. The next `trim` applies them."""
+        events, least, most = self.default_limits
+        self.chosen_limits = max_events, max_bytes
+        self.max_events = max_events or events
+        self.min_bytes, self.max_bytes = max_bytes or least, max_bytes or most
+
+    @property
+    def byte_limit(self) -> int:
+        """The limit in bytes at the current size of the state."""
+        return max(self.min_bytes, min(self.state_bytes, self.max_bytes))
+
+    def clear(self, revision: int = 0) -> None:
+        """Return to the state before the first event, at ``revision``."""
+        #: The revision before the very first event. A ``since`` of 0 stands for it.
+        self._beginning = revision
+        self.pending.clear()
+        self._drop_all(revision)
+
+    def _drop_all(self, revision: int) -> None:
+        self.revision = self.compacted = revision
+        #: The events from position `_start` on are kept. Unlike a deque, a list can be bisected.
+        self._events: list[StoredEvent] = []
+        self._start = 0
+        #: The cumulative size before each event, and after the last one.
+        self._offsets = array("q", [0])
+        if self.holds is not None:
+            self.holds = self.holds.emptied()
+
+    def __getstate__(self) -> dict[str, object]:
+        """Leave out the dropped events and the readers, in which equal replicas may differ."""
+        start, base = self._start, self._offsets[self._start]
+        offsets = array("q", [each - base for each in self._offsets[start:]])
+        kept = {"_events": self._events[start:], "_start": 0, "_offsets": offsets}
+        return {**vars(self), **kept, "before_drop": [], "holds": None}
+
+    @property
+    def revision_so_far(self) -> int:
+        """The revision that includes the pending events."""
+        return self.revision + bool(self.pending)
+
+    def append(self, key: str, value: bytes | None) -> int:
+        """Add an event with a revision of its own, and return that."""
+        self.publish([Event(self.revision + 1, key, value)], [len(key) + len(value or b"")])
+        return self.revision
+
+    def commit(self) -> None:
+        """Make the pending events the next revision, if there are any."""
+        if self.pending:
+            self.publish(self.pending, map(size_of, self.pending))
+            self.pending.clear()
+
+    def publish(self, events: list[StoredEvent], sizes: Iterable[int]) -> None:
+        """Add the events of the next revisions, and then drop the revisions beyond the limits.
+
+        That equals one call per revision, unless one adds more to `state_bytes` than its own size.
+        """
+        kept, offsets = self._events, self._offsets
+        kept += events
+        offsets.extend(accumulate(sizes, initial=offsets.pop()))
+        self.revision = events[-1].revision
+        self.trim()
+
+    def trim(self) -> None:
+        """Drop the revisions beyond the limits."""
+        kept, offsets, limit = self._events, self._offsets, self.byte_limit
+        # The last position from which on the events reach a limit.
+        at = max(len(kept) - self.max_events, bisect_right(offsets, offsets[-1] - limit) - 1)
+        if at > self._start:
+            self.drop_before(kept[at].revision)
+
+    def drop_before(self, revision: int) -> None:
+        """Drop the revisions below ``revision``."""
+        if revision <= self.compacted + 1:
+            return
+        for notify in self.before_drop:
+            notify(revision - 1)
+        start, stop = self._start, self._position_of(revision)
+        self.compacted = revision - 1
+        if self.holds is not None and self.holds.oldest < self.compacted:
+            size = self._offsets[stop] - self._offsets[start]
+            self.holds.on_dropped(self._events[start:stop], size)
+        if stop > _MAX_DROPPED:
+            del self._events[:stop], self._offsets[:stop]
+            self._start = 0
+        else:
+            self._events[start:stop] = [_DROPPED] * (stop - start)
+            self._start = stop
+
+    def _position_of(self, revision: int) -> int:
+        """Return the position of the first event of a revision that is kept, or is the next one."""
+        # The bounds are equal if every revision has one event.
+        lowest = self._start + revision - self.compacted - 1
+        highest = len(self._events) - (self.revision + 1 - revision)
+        return bisect_left(self._events, revision, lowest, highest, key=_revision_of)
+
+    def matches(self, request: EventRequest, key: str) -> bool:
+        """Return True if a request selects the events with this key."""
+        if not request.prefix:
+            return key == request.key
+        if request.key:
+            return key.startswith(request.key)
+        return not (self._has_internal_keys and key.startswith(INTERNAL))
+
+    def start_at(self, origin: int) -> None:
+        """Drop all events, and continue from ``origin`` or above; see `StateMachine.on_new_cluster`."""
+        revision = max(origin, self.revision + 1)
+        if self.revision == self._beginning:
+            self._beginning = revision
+        self._drop_all(revision)
+
+    def skip_to(self, revision: int) -> None:
+        """Continue from ``revision`` or above, as if the events up to there had been dropped."""
+        self._drop_all(max(revision, self.revision + 1))
+
+    def count_after(self, since: int) -> int:
+        """Return the number of events that are kept after a revision which is not in the future."""
+        return len(self._events) - self._position_of(max(since, self.compacted) + 1)
+
+    def _revisions_after(self, since: int) -> range:
+        since = since or self._beginning
+        if since < self.compacted:
+            raise Compacted(
+                f"the events after revision {since} are no longer kept, or belong to an earlier "
+                f"cluster; the history starts after revision {self.compacted}. Get the current "
+                "revision, read the state again, and watch from that revision"
+            )
+        return range(since + 1, self.revision + 1)
+
+    def after(self, since: int) -> Iterator[StoredEvent]:
+        """Return the events after revision ``since``, in order. Raise `Compacted` if some were dropped."""
+        revisions = self._revisions_after(since)
+        start = self._position_of(revisions.start) if revisions else len(self._events)
+        return map(self._events.__getitem__, range(start, len(self._events)))
+
+    def reaches(self, scope: Scope, since: int) -> bool:
+        """Return True if this member has the events that a reader needs. No command may ask."""
+        return since >= self.compacted or bool(self.holds and self.holds.covers(scope, since))
+
+    def hold(self, scope: Scope, since: int, wait: float = 0.0) -> None:
+        """Keep a reader's events for ``wait`` seconds and until its next step, unless it is too late."""
+        since = since or self._beginning
+        if self.holds is not None and self.reaches(scope, since):
+            self.holds.add(scope, since, wait)
+
+    def release(self, scope: Scope, since: int) -> None:
+        """Undo one `hold`."""
+        if self.holds is not None:
+            self.holds.release(scope, since or self._beginning)
+
+    def split(
+        self, scope: Scope | None, since: int, skip: int
+    ) -> tuple[Iterator[StoredEvent], Iterator[StoredEvent]]:
+        """Like `after`, but return the ``skip`` first events of the next revision apart, and use holds.
+
+        Revisions that do not concern the scope may be left out.
+        """
+        since, holds = since or self._beginning, self.holds
+        if since < self.compacted and scope and holds and holds.covers(scope, since):
+            spared = holds.after(scope, since)
+            first = next(spared, list[StoredEvent]())
+            skip = skip if first and first[0].revision == since + 1 else 0
+            rest = map(first.__getitem__, range(skip, len(first)))
+            later = chain(rest, chain.from_iterable(spared), self.after(self.compacted))
+            return islice(first, skip), later
+        revisions, get, stop = (
+            self._revisions_after(since),
+            self._events.__getitem__,
+            len(self._events),
+        )
+        start = middle = self._position_of(revisions.start) if revisions else stop
+        if revisions and skip:
+            middle = min(start + skip, self._position_of(revisions.start + 1))
+        return map(get, range(start, middle)), map(get, range(middle, stop))
+
+    def read(self, request: EventRequest, since: int, scope: Scope | None = None) -> EventPage:
+        """Return one page of the matching events after ``since``. Raise `Compacted` as `split` does."""
+        found: list[StoredEvent] = []
+        skip = request.skip if since == request.since else 0
+        # The revision that is being scanned, and the value of `scanned` at its first event.
+        revision, first, size = (since or self._beginning) + 1, -skip, 0
+        for scanned, event in enumerate(self.split(scope, since, skip)[1]):
+            if event.revision != revision:
+                revision, first = event.revision, scanned
+            if len(found) == request.limit or size >= MAX_PAGE_BYTES or scanned == MAX_SCANNED:
+                return EventPage(tuple(found), revision - 1, scanned - first)
+            if self.matches(request, event.key):
+                brief = event if request.details else Event(event.revision, event.key, event.value)
+                found.append(brief)
+                size += size_of(brief)
+        return EventPage(tuple(found), max(since, self.revision))
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Copy the history now, and return an iterator that encodes the copy in chunks."""
+        events = self._events[self._start :]
+        header = _header_codec.encode((self.revision, self._beginning, len(events)))
+        return chain([header], encode_records(drain(events)))
+
+    def restore(self, chunks: Iterator[bytes]) -> None:
+        """Replace the history. Take only the chunks that `snapshot` produced from the iterator."""
+        newest, beginning, count = _header_codec.decode(next(chunks, b""))
+        self.clear(newest)
+        self._beginning = beginning
+        # `publish` could drop events that the other members keep, if the state has shrunk.
+        for events in decode_records(chunks, StoredEvent, count):
+            self._events += events
+            self._offsets.extend(accumulate(map(size_of, events), initial=self._offsets.pop()))
+        revisions = [revision for revision, _ in groupby(self._events, _revision_of)]
+        self.compacted = newest - len(revisions)
+        if revisions != list(range(self.compacted + 1, newest + 1)):
+            raise CodecError(f"the snapshot lacks some events up to revision {newest}")

@@ -1,0 +1,34 @@
+"""Creation of the state machine that a configuration file names."""
+
+from importlib import import_module
+from typing import Any, TypeGuard
+
+from mosaik.errors import ConfigError
+from mosaik.machines.key_value import KeyValue
+from mosaik.machines.protocol.state_machine import StateMachine
+
+
+def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
+    """Call the factory at ``package.module:name``. The default is `KeyValue`."""
+    if name is None:
+        return KeyValue()
+    module, _, attribute = name.partition(":")
+    try:
+        machine: object = getattr(import_module(module), attribute)()
+    except (ImportError, AttributeError, TypeError, ValueError) as error:
+        # A missing submodule, as in "orders.py:Orders", suggests a malformed name rather than a wrong path.
+        prefix = f"{module.partition('.')[0]}."
+        missing = isinstance(error, ModuleNotFoundError) and not str(error.name).startswith(prefix)
+        remedy = (
+            "start the node in that module's directory, or set PYTHONPATH"
+            if missing and attribute
+            else "write it as package.module:name, where name can be called without arguments"
+        )
+        raise ConfigError(f"cannot create the state machine {name!r}: {error}; {remedy}") from error
+    if not _is_machine(machine):
+        raise ConfigError(f"{name!r} returned a {type(machine).__name__}, not a StateMachine")
+    return machine
+
+
+def _is_machine(value: object) -> TypeGuard[StateMachine[Any, Any, Any]]:
+    return isinstance(value, StateMachine)

@@ -1,0 +1,302 @@
+"""Transcripts of the evaluator. The test plays the consensus core, and decides what is committed."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, ClassVar
+from unittest.mock import Mock
+
+import pytest
+
+from mosaik import ConsensusConfig, Machine, MosaikError, Rejected, command, query
+from mosaik.consensus import Accepted, Position, Refused
+from mosaik.errors import CodecError
+from mosaik.groups.encoded_result import EncodedResult
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.session_table import CachedResult
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.replication.leader import evaluator
+from mosaik.machines.machine.replication.leader.evaluator import Evaluator
+from mosaik.machines.machine.replication.leader.tip import Tip
+from mosaik.machines.machine.replication.migration_parts import StagedParts
+from mosaik.machines.protocol.state_machine import internals_of
+from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.session_header import SessionId, stamp, with_effects
+from tests.planting import Change, edits, returns, skips
+from tests.waiting import turns
+
+SETTINGS = ConsensusConfig(election_timeout=2.0, forward_timeout=2.0)
+
+
+class Clocks:
+    wall = cpu = 0.0
+
+
+class Tally(Machine, name="tally", version=2):
+    total: int = 0
+    filler: dict[int, str] = {}
+    transcript: ClassVar[list[str]] = []
+
+    @command
+    def add(self, amount: int, cpu: float = 0, wall: float = 0) -> int:
+        self.transcript.append(f"run {amount}")
+        Clocks.cpu += cpu
+        Clocks.wall += cpu + wall
+        self.total += amount
+        if self.total < 0:
+            raise Rejected("negative")
+        return self.total
+
+    @query
+    def read(self) -> tuple[int, int]:
+        return self.total, len(self.filler)
+
+    def migrate(self, version: int) -> None:
+        self.total *= 10
+        self.filler = dict.fromkeys(range(30), "x" * 10_000)
+
+
+class Leader:
+    """An evaluator and an applier around a list of entries."""
+
+    def __init__(self) -> None:
+        self.machine = Tally()
+        self.lines = Tally.transcript = []
+        runner = internals_of(self.machine).runner
+        assert runner is not None
+        self.applier = Applier(self.machine, bytes(32), self._on_applied, lambda work: work())
+        self.applier.attach(Mock(entries=self._entries))
+        runner.join(lambda: self.applier.context_at(0), Budget)
+        self.evaluator = Evaluator(self.machine, runner, self.applier, lambda run: run(), Mock())
+        self.log: list[Entry[Any]] = []
+        self.term = 0
+        self.elect()
+        self.commit()
+
+    def _entries(self, first: int, last: int) -> list[Entry[Any]]:
+        return self.log[first - 1 : last]
+
+    def _on_applied(self, first: int, _term: int, results: Sequence[Any]) -> None:
+        for index, result in enumerate(results, first):
+            if isinstance(result, EncodedResult):
+                self.lines.append(f"{index} raises {type(result.decode()).__name__}")
+            elif isinstance(result, CachedResult):
+                self.lines.append(f"{index} repeats {result.applied_at}")
+            elif result is not None:
+                self.lines.append(f"{index} returns {result}")
+
+    def _on_reply(self, reply: Accepted | Refused) -> None:
+        text = f"accept {reply.count} at {reply.first}" if isinstance(reply, Accepted) else "refuse"
+        self.lines.append(text)
+
+    def append(self, kind: EntryKind, payload: bytes = b"") -> None:
+        previous = self.log[-1].checksum if self.log else 0
+        self.log.append(seal(kind, len(self.log) + 1, self.term, 1, payload, previous))
+
+    def elect(self) -> None:
+        """Start a new term, in which the uncommitted entries are lost."""
+        del self.log[self.applier.applied :]
+        self.term += 1
+        self.evaluator.follow(Mock(cluster_id=b"c", term=self.term, is_leader=True))
+        self.append(EntryKind.NOOP)
+
+    def commit(self) -> None:
+        self.applier.advance(len(self.log))
+
+    def submit(self, sequence: int, *commands: Any) -> None:
+        payloads = SessionId(2, 0).wrap(1, sequence, CommandCodec(self.machine).encode(commands))
+        self.evaluator.submit(payloads, self._on_reply, is_forwarded=False)
+
+    def upgrade(self) -> None:
+        self.evaluator.upgrade(2, self.applier.code.payload(2), Mock(), lambda: True)
+
+    def step(self, count: int = 1, now: float = 0) -> None:
+        for _ in range(count):
+            proposal = self.evaluator.step(Position(self.term, len(self.log) + 1, 1), now, SETTINGS)
+            if proposal is not None:
+                for payload in proposal.payloads:
+                    self.append(proposal.kind, payload)
+                for reply in proposal.replies:
+                    reply()
+
+    def expect(self, transcript: str, state: tuple[int, int] | None = None) -> None:
+        assert "; ".join(self.lines) == transcript
+        assert state is None or self.machine.query(Tally.read()) == state
+        self.lines.clear()
+
+
+@pytest.fixture(autouse=True)
+def clocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let time pass only in commands."""
+    monkeypatch.setattr(time, "perf_counter", lambda: Clocks.wall)
+    monkeypatch.setattr(time, "thread_time", lambda: Clocks.cpu)
+
+
+async def test_commands_see_each_other_but_show_nothing_before_their_commit() -> None:
+    leader = Leader()
+    leader.submit(1, Tally.add(1), Tally.add(-5))
+    leader.submit(3, Tally.add(2))
+    leader.step()
+    leader.expect("run 1; run -5; run 2; accept 2 at 2; accept 1 at 4", (0, 0))
+    leader.commit()
+    leader.expect("2 returns 1; 3 raises Rejected; 4 returns 3", (3, 0))
+
+
+async def test_duplicate_and_gap_are_appended_without_running() -> None:
+    leader = Leader()
+    leader.submit(1, Tally.add(1))
+    leader.step()
+    leader.commit()
+    leader.expect("run 1; accept 1 at 2; 2 returns 1")
+    leader.elect()
+    leader.commit()
+    leader.submit(1, Tally.add(1))
+    leader.submit(3, Tally.add(3))
+    leader.step()
+    leader.commit()
+    leader.expect("accept 1 at 4; accept 1 at 5; 4 repeats 2; 5 returns Skipped.OUT_OF_ORDER")
+
+
+async def test_new_term_forgets_a_lost_command_even_at_the_same_index() -> None:
+    leader = Leader()
+    leader.submit(1, Tally.add(7))
+    leader.step()
+    leader.submit(2, Tally.add(8))
+    leader.elect()
+    leader.expect("run 7; accept 1 at 2; refuse")
+    leader.commit()
+    leader.submit(1, Tally.add(1))
+    leader.step()
+    leader.commit()
+    leader.expect("run 1; accept 1 at 3; 3 returns 1")
+
+
+async def test_command_behind_a_foreign_entry_waits_until_the_log_is_applied() -> None:
+    leader = Leader()
+    leader.submit(1, Tally.add(1))
+    leader.step()
+    leader.append(EntryKind.NOOP)
+    leader.submit(2, Tally.add(2))
+    leader.step()
+    leader.expect("run 1; accept 1 at 2")
+    leader.commit()
+    leader.step(now=5)
+    leader.expect("2 returns 1; run 2; accept 1 at 4")
+
+
+async def test_batch_is_accepted_by_slices_and_a_transfer_refuses_its_rest() -> None:
+    leader = Leader()
+    leader.submit(1, Tally.add(1), Tally.add(2, cpu=0.1), Tally.add(3))
+    leader.step()
+    assert leader.evaluator.step(None, 0, SETTINGS) is None
+    leader.step()
+    leader.expect("run 1; run 2; accept 2 at 2; refuse")
+
+
+async def test_unapplied_effects_pause_evaluation_and_a_long_wait_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(evaluator, "MAX_UNAPPLIED_BYTES", 1)
+    leader = Leader()
+    for sequence in 1, 2:
+        leader.submit(sequence, Tally.add(sequence))
+        leader.step()
+    leader.expect("run 1; accept 1 at 2")
+    leader.step(now=leader.evaluator.deadline)
+    leader.expect("refuse")
+
+
+async def test_command_beyond_its_cpu_time_fails_alone() -> None:
+    leader = Leader()
+    leader.submit(1, Tally.add(1, cpu=0.4), Tally.add(2, cpu=0.6), Tally.add(3, wall=0.9))
+    leader.step(3)
+    leader.lines.clear()
+    leader.commit()
+    leader.expect("2 returns 1; 3 raises TimeLimitExceeded; 4 returns 4")
+
+
+async def test_command_that_blocked_and_was_lost_fails_without_running_again() -> None:
+    leader = Leader()
+    for expected in (
+        "run 1; accept 1 at 3; run 2; accept 1 at 4",
+        "accept 1 at 4; run 2; accept 1 at 5",
+    ):
+        leader.elect()
+        leader.commit()
+        leader.submit(1, Tally.add(1, wall=3), Tally.add(2))
+        leader.step(2)
+        leader.expect(expected)
+    leader.commit()
+    leader.expect("4 raises TimeLimitExceeded; 5 returns 2")
+
+
+async def test_migration_appears_with_its_version_and_commands_wait_for_it() -> None:
+    leader = Leader()
+    leader.submit(1, Tally.add(1))
+    leader.step()
+    leader.commit()
+    leader.upgrade()
+    leader.submit(2, Tally.add(2))
+    leader.step(3)
+    leader.commit()
+    leader.expect("run 1; accept 1 at 2; 2 returns 1", (1, 0))
+    leader.step(9)
+    leader.commit()
+    leader.expect("", (10, 30))
+    leader.step()
+    leader.commit()
+    assert leader.machine.query(Tally.read()) == (12, 30)
+
+
+async def test_parts_hold_back_snapshots_until_a_new_term_discards_them() -> None:
+    leader = Leader()
+    leader.upgrade()
+    leader.step(2)
+    leader.commit()
+    snapshot = asyncio.create_task(leader.applier.wait_until_whole())
+    await turns()
+    was_held = not snapshot.done()
+    leader.elect()
+    leader.commit()
+    await turns()
+    assert (was_held, snapshot.cancel()) == (True, False)
+    leader.expect("", (0, 0))
+
+
+@pytest.mark.parametrize(
+    ("scenario", "bug"),
+    [
+        (test_duplicate_and_gap_are_appended_without_running, returns(Tip.copy_sessions, True)),
+        (test_new_term_forgets_a_lost_command_even_at_the_same_index, skips(Evaluator.drop_tip)),
+        (
+            test_command_behind_a_foreign_entry_waits_until_the_log_is_applied,
+            returns(evaluator._is_next, True),
+        ),
+        (test_command_beyond_its_cpu_time_fails_alone, skips(Budget.check)),
+        (
+            test_command_that_blocked_and_was_lost_fails_without_running_again,
+            skips(Tip._remember_slow),
+        ),
+        (
+            test_parts_hold_back_snapshots_until_a_new_term_discards_them,
+            edits(StagedParts.apply, "entry.term != self._term", "False"),
+        ),
+    ],
+)
+async def test_transcript_detects_its_planted_bug(
+    scenario: Callable[[], Awaitable[None]], bug: Change, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bug.plant(monkeypatch)
+    with pytest.raises((AssertionError, MosaikError)):
+        await scenario()
+
+
+@pytest.mark.parametrize("caller", ["", "ann"])
+def test_submitted_payload_with_effects_is_refused(caller: str) -> None:
+    codec = CommandCodec(Tally())
+    payload = SessionId(2, 0).header(1, 1) + codec.encode_checked(Tally.add(1))
+    with pytest.raises(CodecError):
+        codec.check_all([payload, stamp(caller) + with_effects(b"", payload)])
