@@ -1,5 +1,15 @@
 """An embedded Raft library with pluggable log storage.
 
+The package has three rings, and the first imports nothing from the other two:
+
+* **The core** replicates a `StateMachine`: `network`, `groups`, `consensus`, `storage`, `machines.protocol`,
+  `transport`, `discovery` and `tickets`.
+* **The tools** use, operate and test a group: `client`, `admin`, `cli` and `testing`.
+* **Built on the core** are `Machine` (`machines.machine`, `state`), `KeyValue` (`machines.key_value`,
+  `coordination`, `etcd`), `collections`, `streams`, `monitoring` and `blocking`.
+
+docs/explanation/architecture.md has a picture, and the few exceptions.
+
 The names below, except the errors, are imported on first use, so that `import mosaik` is fast.
 """
 

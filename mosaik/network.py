@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from mosaik.groups import Group, Groups
     from mosaik.groups.key_uses import KeyUses
     from mosaik.groups.status.roster import Roster
-    from mosaik.machines import StateMachine
+    from mosaik.machines.protocol.state_machine import StateMachine
     from mosaik.monitoring import Monitor
     from mosaik.monitoring.app import MonitoringApp
     from mosaik.streams import Streams, StreamStats

@@ -240,7 +240,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         "20,000 random machines, restored and snapshotted",
         20,
         _state,
-        "mosaik.machines.machine.base",
+        "mosaik.machines.machine",
     ),
     "mdns": SoakPart("50 simultaneous starts of three nodes that have no addresses", 5, _mdns),
     "fuzz": SoakPart("30 minutes of fuzzing all decoders", 30, _fuzz),

@@ -17,7 +17,8 @@ from mosaik.admin.inspect import select_groups
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
@@ -169,7 +170,7 @@ def _require_same_kind(
     else:
         return
     # In mosaik 0.9, both kinds wrote the same entries. The node checks such a log when it starts.
-    if log.hard_state.log_format and has_effects != (internals_of(machine).runner is not None):
+    if log.hard_state.log_format and has_effects != (runner_of(machine) is not None):
         kinds = ("StateMachine", "Machine")
         raise ConfigError(
             f"cannot rebind the log: a {kinds[has_effects]} wrote it, and {type(machine).__name__} is a "

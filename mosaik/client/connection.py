@@ -312,7 +312,7 @@ def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikE
 def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any, Any]) -> None:
     version = min(welcome.version, machine.version)
     ours, theirs = internals_of(machine).schema(version), welcome.schema
-    if internals_of(machine).runner is not None and welcome.version > version:
+    if internals_of(machine).retires_commands and welcome.version > version:
         # The member's code may have retired commands. Only a call of one fails.
         kept = {path.partition(".")[0] for path in theirs}
         ours = {path: shape for path, shape in ours.items() if path.partition(".")[0] in kept}

@@ -14,9 +14,9 @@ from mosaik._util.loops import require_loop
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
 from mosaik.groups.bonds.interface import Bonds
-from mosaik.groups.clients.operations import finish_key_rotation
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
 from mosaik.groups.key import GroupKey
+from mosaik.groups.key_rotation import finish_key_rotation
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade

@@ -16,11 +16,10 @@ from typing import Any
 from mosaik.consensus import advance_metadata
 from mosaik.errors import GroupMismatch
 from mosaik.groups.runtime.snapshots.contents import decode_sessions
-from mosaik.machines.machine.base import Machine
+from mosaik.machines.machine.base import Machine, runner_of
 from mosaik.machines.machine.evaluation.effects import Effects, decode_effects
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.machines.machine.replication.migration_parts import StagedParts
-from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata, SnapshotRef
 from mosaik.primitives.session_header import command_of, split_effects
@@ -56,7 +55,7 @@ class Replay:
     """The `attributes` after the entry at `moment`. An entry that is no command replaces that object."""
 
     def __init__(self, snapshot: SnapshotRef | None, chunks: Iterable[bytes]) -> None:
-        runner = internals_of(_Undeclared()).runner
+        runner = runner_of(_Undeclared())
         assert runner is not None
         self._runner = runner
         self._parts = StagedParts(runner)

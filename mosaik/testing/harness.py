@@ -5,8 +5,9 @@ from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
 from mosaik.errors import ConfigError, GroupMismatch, Rejected, VersionNotInForce
-from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.protocol.calls import Returning, preview
@@ -72,12 +73,11 @@ class MachineHarness(Generic[C, Q, R]):
         self._twin = factory()
         self.machine.reset()
         self._twin.reset()
-        self._code = MachineCode(self.machine)
+        self._code = kind_of(self.machine).code
         self._codec = CommandCodec(self.machine)
         self._decode = Codec[Any](self.machine.command_type).decode
-        internals = internals_of(self.machine)
-        internals.set_query_context(self._context)
-        self._runner = internals.runner
+        internals_of(self.machine).set_query_context(self._context)
+        self._runner = runner_of(self.machine)
         if self._runner is not None:
             self._runner.join(self._context, Budget)
             self._runner.on_modified = _report_modified
@@ -227,7 +227,7 @@ class MachineHarness(Generic[C, Q, R]):
             )
         # A `StateMachine` also replays the records of the earlier versions.
         replayed = range(1, self.version) if self._runner is None else ()
-        code = MachineCode(new)
+        code = kind_of(new).code
         for record in (*map(self._code.record, replayed), self._record):
             try:
                 mismatch = code.require(record, "in the log")

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from mosaik.coordination import KV, Lease, Lock
 from mosaik.coordination import lease as lease_module
 from mosaik.errors import LeaseLost
-from mosaik.groups.runtime.machine import host as host_module
-from mosaik.groups.runtime.machine.host import LeaderClock, MachineHost
+from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.replay import clock as clock_module
+from mosaik.groups.runtime.machine.replay.clock import LeaderClock
 from mosaik.machines import ApplyContext
 from mosaik.machines.key_value import Delete, Get, Grant, Put, Renew, Transaction
 from mosaik.machines.key_value.leases import LeaseTable
@@ -220,7 +221,7 @@ def new_leader_starts_no_timers(patch: pytest.MonkeyPatch) -> None:
 
 
 def leader_makes_no_checkpoints(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(host_module, "_MIN_INTERVAL", 60.0)
+    patch.setattr(clock_module, "_MIN_INTERVAL", 60.0)
 
 
 def renewal_keeps_the_counted_time(patch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import patch
 
 from mosaik import Machine, command
+from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.primitives import machine_record
 from mosaik.primitives.machine_record import machine_record_codec
@@ -67,7 +68,7 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
 
 
 async def test_record_without_the_defaults_is_of_the_same_code(tmp_path: Path) -> None:
-    earlier = machine_record_codec.encode(MachineCode(Shop()).record(1))
+    earlier = machine_record_codec.encode(kind_of(Shop()).code.record(1))
     with patch.object(MachineCode, "payload", return_value=earlier):
         async with running(tmp_path, Shop()):
             pass
@@ -75,7 +76,7 @@ async def test_record_without_the_defaults_is_of_the_same_code(tmp_path: Path) -
 
 
 def test_defaults_never_take_a_record_over_its_limit() -> None:
-    code = MachineCode(Shop())
+    code = kind_of(Shop()).code
     bare = len(machine_record_codec.encode(code.record(1)))
     with patch.object(machine_record, "_MAX_RECORD_BYTES", bare + 100):
         assert bare < len(code.payload(1)) <= bare + 100

@@ -14,7 +14,7 @@ import pytest
 
 from mosaik import CommandFailed, Machine, Rejected, Since, Table, command
 from mosaik.cli import main
-from mosaik.groups.runtime.machine.executors.base import Executor
+from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.machines import ApplyContext
 from mosaik.machines.machine.evaluation import parts

@@ -16,14 +16,22 @@ import msgspec
 from mosaik.errors import GroupError, Offline, UnknownMember
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.credential import CallerName
+from mosaik.groups.key_rotation import finish_key_rotation
 from mosaik.groups.runtime.backup import stream_group
-from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
+from mosaik.groups.runtime.changes import (
+    current_configuration,
+    leave,
+    reconfigure,
+    remove,
+    transfer,
+    upgrade,
+)
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
-from mosaik.groups.status.build import is_connected, old_key_uses, proven_key
-from mosaik.groups.status.problems import is_disabled, is_fenced
+from mosaik.groups.status.build import is_available, is_connected
+from mosaik.groups.status.problems import is_fenced
 from mosaik.primitives.access import MAX_REVOKED, Access
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Member, Role
@@ -55,7 +63,7 @@ class RemoveMember(_Operation, frozen=True, tag=1):
     peer: PeerId
 
     async def run(self, running: RunningGroup) -> None:
-        peer, configuration = self.peer, _configuration(running)
+        peer, configuration = self.peer, current_configuration(running)
         member = _require_member(configuration, peer)
         remaining = [voter.peer for voter in configuration.voters if voter.peer != peer]
         if not remaining:
@@ -95,11 +103,11 @@ class TransferLeader(_Operation, frozen=True, tag=2):
         if peer == running.node.peer:
             return bytes(running.node.peer)
         if peer is not None:
-            if _require_member(_configuration(running), peer).role is not Role.VOTER:
+            if _require_member(current_configuration(running), peer).role is not Role.VOTER:
                 raise GroupError(f"{peer.short} is a learner and cannot lead; choose a voter")
             if is_fenced(running, peer):
                 raise GroupError(f"{peer.short} has diverged and is fenced; choose another voter")
-            if not _is_available(running, peer):
+            if not is_available(running, peer):
                 raise GroupError(
                     f"{peer.short} is unreachable or cannot write; choose another voter"
                 )
@@ -172,57 +180,6 @@ class FinishKeyRotation(_Operation, frozen=True, tag=20):
         return [bytes(peer) for peer in await finish_key_rotation(running)]
 
 
-async def finish_key_rotation(running: RunningGroup) -> list[PeerId]:
-    """Retire the old key and remove the members without the new one; see `runtime.rotation`."""
-    keys = running.config.keys
-    await running.mesh.statuses.probe()  # A slow member may have other uses of the key to report.
-    await running.mesh.statuses.refresh()
-    new = keys.accepted[0]
-    if not new.generation:
-        raise GroupError("this member has no new key; start with `mosaik key rotate begin`")
-    voters = [PeerId.from_bytes(voter.peer) for voter in _configuration(running).voters]
-    absent = [v for v in voters if proven_key(running, v) != new or not _is_available(running, v)]
-    if len(voters) - len(absent) <= len(voters) // 2:
-        raise GroupError(
-            f"retiring the old key would lose the quorum: {len(absent)} of {len(voters)} voters have "
-            f"not proved the new key or cannot write ({', '.join(v.short for v in absent)}). Give "
-            'it to those that are yours; if the others are not, see "A key has leaked" in the runbook'
-        )
-    if keys.floor < new.generation:
-        _require_no_other_use(running)
-    keys.retire_before(new.generation)
-    if failure := await running.retired_keys.save():
-        raise failure
-    await running.mesh.statuses.refresh()  # A peer that replies has received the floor.
-    removed: list[PeerId] = []
-    while unproven := [
-        PeerId.from_bytes(member.replica.peer)
-        for member in _configuration(running).members
-        if proven_key(running, member.replica.peer) != new and member.replica.peer not in removed
-    ]:
-        removed.append(unproven[0])
-        try:
-            await remove(running, unproven[0])
-        except GroupError:  # The leader may have removed the member by itself.
-            if _configuration(running).of_peer(unproven[0]) is not None:
-                raise
-    return removed
-
-
-def _require_no_other_use(running: RunningGroup) -> None:
-    uses = {running.node.peer: old_key_uses(running)}
-    for bond in running.bonds:
-        reply = running.mesh.statuses.recent(bond.remote)
-        # A thief of the old key must not be able to hold up the rotation.
-        if reply and proven_key(running, bond.remote) == running.config.keys.accepted[0]:
-            uses[bond.remote] = reply.old_key_uses
-    if left := [f"{', '.join(names)} on {peer.short}" for peer, names in uses.items() if names]:
-        raise GroupError(
-            f"the old key would still open {'; '.join(left)}. Give each of them the new key or close "
-            "it, finish the rotation of each collection, and then repeat this"
-        )
-
-
 class Revoke(_Operation, frozen=True, tag=16):
     """Revoke the credentials with a name."""
 
@@ -267,16 +224,11 @@ async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -
     return await operation.run(running)
 
 
-def _configuration(running: RunningGroup) -> Configuration:
-    view = running.view
-    if view is None:
-        raise running.store_unavailable()
-    return view.configuration
-
-
 def _require_quorum(running: RunningGroup) -> None:
     leader = running.state.leader.value
-    missing = _missing_for_quorum(running, [voter.peer for voter in _configuration(running).voters])
+    missing = _missing_for_quorum(
+        running, [voter.peer for voter in current_configuration(running).voters]
+    )
     if missing:
         raise Offline(
             f"the group has no quorum: {missing}. Restore them; if their data is lost, use "
@@ -288,7 +240,7 @@ def _require_quorum(running: RunningGroup) -> None:
 
 def _missing_for_quorum(running: RunningGroup, voters: list[bytes]) -> str:
     """Say which voters are unavailable if the others are no majority. Otherwise return ""."""
-    absent = [PeerId.from_bytes(each).short for each in voters if not _is_available(running, each)]
+    absent = [PeerId.from_bytes(each).short for each in voters if not is_available(running, each)]
     if not absent or len(voters) - len(absent) > len(voters) // 2:
         return ""
     return f"{len(absent)} of {len(voters)} voters cannot be reached or cannot write ({', '.join(absent)})"
@@ -299,8 +251,3 @@ def _require_member(configuration: Configuration, peer: PeerId) -> Member:
     if member is None:
         raise UnknownMember(f"{peer.short} is not a member; `mosaik member list` shows them")
     return member
-
-
-def _is_available(running: RunningGroup, peer: bytes) -> bool:
-    view = running.view
-    return view is not None and is_connected(running, peer) and not is_disabled(running, view, peer)

@@ -22,6 +22,14 @@ _MIN_TIMEOUT: Final = 0.1
 _UPGRADE_INTERVAL: Final = 0.1
 
 
+def current_configuration(running: RunningGroup) -> Configuration:
+    """Return the newest configuration in this node's log, or raise the error of a closed store."""
+    view = running.view
+    if view is None:
+        raise running.store_unavailable()
+    return view.configuration
+
+
 async def leave(running: RunningGroup, *, end_cluster: bool) -> None:
     """Remove this replica from the group permanently and delete its log."""
     await running.drain_requests()

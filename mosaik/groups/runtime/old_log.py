@@ -32,8 +32,8 @@ from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.store_choice import NO_STORE
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.protocol.isolation import ignored_settings
-from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import LOG_FORMAT, HardState, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.run import runs_of
@@ -51,7 +51,7 @@ def is_old(hard_state: HardState) -> bool:
 async def adopt(host: MachineHost, opened: OpenedLog, archive: SnapshotArchive | None) -> None:
     """Prune the obsolete entries, or raise `StorageMismatch`."""
     recovered, snapshot = opened.recovered, opened.recovered.snapshot
-    has_effects = internals_of(host.machine).runner is not None
+    has_effects = runner_of(host.machine) is not None
     ignored = ignored_settings(type(host.machine))
     covered, last = index_of(snapshot), recovered.last_id.index
     if index := await _find_obsolete(opened, covered + 1, last, with_calls=has_effects):
@@ -128,7 +128,7 @@ async def _require_restorable(
         raise StorageMismatch(f"this log of mosaik 0.9 needs its snapshot, but {NO_STORE}")
     try:
         await archive.verify(snapshot)
-        if internals_of(host.machine).runner is not None:  # The conversion may fail.
+        if runner_of(host.machine) is not None:  # The conversion may fail.
             host.suspend()  # The group restores the machine again once it runs.
             await contents.restore(host.machine, archive, snapshot, host.applier.isolation)
     except (ApplyError, InvalidSnapshot, SnapshotUnavailable) as error:

@@ -7,10 +7,6 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.machines.machine.declarations.methods import name_in
-from mosaik.machines.machine.declarations.schedule import CancelTimer, check_timer_key
-from mosaik.machines.machine.evaluation.runner import Runner
-from mosaik.machines.protocol.state_machine import internals_of
 
 _MAX_LISTED: Final = 1000
 
@@ -38,29 +34,19 @@ def check_limit(limit: object) -> int:
 
 async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
     """Return the first timers in firing order, as a strong query would."""
-    runner = _require_runner(running)
+    schedule = running.host.kind.schedule()
     check_limit(limit)
     await running.requests.catch_up()
     while not running.host.applier.is_readable:  # A restore may have begun since.
         await running.requests.catch_up()
     return [
-        TimerReport(key=each.key, due_ms=each.due_ms, command=name_in(each.command))
-        for each in islice(runner.timers(), limit)
+        TimerReport(key=key, due_ms=due_ms, command=command)
+        for key, due_ms, command in islice(schedule.timers(), limit)
     ]
 
 
 async def cancel_timer(running: RunningGroup, key: str) -> bool:
     """Remove a timer through the log. Return False if there was none."""
-    _require_runner(running)
-    command = CancelTimer(check_timer_key(key))
+    command = running.host.kind.schedule().cancellation(key)
     applied = await running.requests.execute_in_session(command, None, None)
     return bool(applied.result)
-
-
-def _require_runner(running: RunningGroup) -> Runner:
-    if (runner := internals_of(running.machine).runner) is None:
-        raise ConfigError(
-            f"only a Machine has timers, and this group runs {type(running.machine).__name__}; "
-            "select another group"
-        )
-    return runner

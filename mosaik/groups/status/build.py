@@ -24,8 +24,7 @@ from mosaik.groups.status.reports import (
     SnapshotReport,
     TransferReport,
 )
-from mosaik.machines.key_value import KeyValue
-from mosaik.machines.protocol.state_machine import internals_of
+from mosaik.machines.protocol.state_machine import StateSize, internals_of
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration
@@ -59,7 +58,7 @@ def build_report(running: RunningGroup) -> GroupReport:
     members = _member_reports(running, view)
     inventory = running.snapshots.inventory
     snapshot_url = inventory.archive.store.url if inventory is not None else ""
-    usage = machine.usage if isinstance(machine, KeyValue) and not applier.is_suspended else None
+    size = StateSize() if applier.is_suspended else internals_of(machine).measure()
     report = GroupReport(
         group=running.config.group_id.hex(),
         peer=running.node.peer.hex(),
@@ -101,10 +100,10 @@ def build_report(running: RunningGroup) -> GroupReport:
         keys=tuple(key.fingerprint.hex() for key in running.config.keys.accepted),
         old_key_clients=_count_clients(running, before=running.config.keys.accepted[0].generation),
         watchers=running.host.watchers.waiting,
-        leases=machine.lease_count if isinstance(machine, KeyValue) else None,
-        state_bytes=usage.size if usage else None,
-        quota_bytes=usage.quota if usage else None,
-        attributes=_attribute_sizes(running),
+        leases=size.leases,
+        state_bytes=size.state_bytes,
+        quota_bytes=size.quota_bytes,
+        attributes=tuple(AttributeSize(*each) for each in size.attributes),
         idempotency_keys=running.host.count_keys(),
         events=tuple(running.activity.events),
         activity=running.activity.report(),
@@ -166,6 +165,12 @@ def is_connected(running: RunningGroup, peer: bytes) -> bool:
     if peer == running.node.peer:
         return True
     return running.bonds.contains_peer(peer) and not running.mesh.statuses.is_silent(peer)
+
+
+def is_available(running: RunningGroup, peer: bytes) -> bool:
+    """Return True if a peer is connected and can write, so that it counts towards a quorum."""
+    view = running.view
+    return view is not None and is_connected(running, peer) and not is_disabled(running, view, peer)
 
 
 def proven_key(running: RunningGroup, peer: bytes) -> GroupKey | None:
@@ -231,14 +236,6 @@ def _entry(running: RunningGroup, peer: bytes) -> PeerEntry | None:
         return node.entry().entry
     known = node.entry_of(PeerId.from_bytes(peer))
     return running.mesh.statuses.entry(peer) or (known.entry if known is not None else None)
-
-
-def _attribute_sizes(running: RunningGroup) -> tuple[AttributeSize, ...]:
-    runner = internals_of(running.machine).runner
-    if runner is None or running.host.applier.is_suspended:
-        return ()
-    names = sorted(name for name in runner.rows.heads if not name.startswith("@"))
-    return tuple(AttributeSize(name, *runner.rows.size_of(name)) for name in names)
 
 
 def _transfer_reports(running: RunningGroup) -> tuple[TransferReport, ...]:

@@ -290,7 +290,7 @@ def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("safe_mode")
     elif failure := activation.failure:
         yield problem("migration_failed", version=failure.version, error=failure.error)
-    elif running.host.leader is not None and (version := activation.pending_version(view)):
+    elif running.host.leader.runs_migrations and (version := activation.pending_version(view)):
         yield problem("migrating", version=version)
 
 

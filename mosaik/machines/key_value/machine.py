@@ -59,6 +59,7 @@ from mosaik.machines.protocol.state_machine import (
     Hasher,
     Internals,
     StateMachine,
+    StateSize,
     has_complete_snapshots,
 )
 from mosaik.machines.values.result_codec import TypedResults
@@ -139,7 +140,12 @@ class KeyValue(StateMachine[KeyValueCommand, KeyValueQuery, KeyValueResult]):
             apply_plain=store.apply_plain if type(self).apply is KeyValue.apply else None,
             typed_results=TypedResults(Item | Page | Outcome, are_exact),
             isolates_queries=not are_exact,
+            measure=self._measure,
         )
+
+    def _measure(self) -> StateSize:
+        usage = self.usage
+        return StateSize(usage.size, usage.quota, self.lease_count)
 
     @property
     def lease_count(self) -> int:

@@ -13,16 +13,21 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods, is_mutable
 from mosaik.machines.machine.declarations.emitter import encode_event, is_event_chunk
+from mosaik.machines.machine.declarations.methods import describe_undecodable
 from mosaik.machines.machine.declarations.schedule import TimerChanges
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
+from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.machines.protocol.calls import Command, Query, describe_misuse
 from mosaik.machines.protocol.context import ApplyContext, MachineContext
-from mosaik.machines.protocol.state_machine import Hasher, Internals, StateMachine
+from mosaik.machines.protocol.state_machine import Hasher, Internals, StateMachine, StateSize
 from mosaik.machines.values.copying import copy_value
 from mosaik.primitives.ids import Digest
+
+if TYPE_CHECKING:
+    from mosaik.groups.runtime.machine.kind import MachineKind
 
 _SIGNATURE: Final = Digest("mosaik.Machine")
 #: The members of `StateMachine` that would bypass the rows.
@@ -329,9 +334,20 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             definition.state.default_fingerprints,
             definition.describe_types,
             self._mosaik_runner.history,
-            runner=self._mosaik_runner,
             is_event_chunk=is_event_chunk,
+            measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
+            max_command_bytes=MAX_COMMAND_BYTES,
+            retires_commands=True,
+            describe_misuse=describe_misuse,
+            describe_undecodable=describe_undecodable,
         )
+
+    def _mosaik_kind(self) -> MachineKind:
+        """Give the runtime of a group the parts that replicate effects; see `kind_of`."""
+        # Not at the top, because a process that only defines the class needs no runtime.
+        from mosaik.machines.machine.replication.kind import EffectsKind
+
+        return EffectsKind(self, self._mosaik_runner)
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:
         """Run a command and apply its effects, on an instance that has joined no group.
@@ -381,6 +397,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     def state_digest(self) -> Hasher | None:
         """Return a hasher for snapshots, whose bytes depend only on the log."""
         return blake3()
+
+
+def runner_of(machine: StateMachine[Any, Any, Any]) -> Runner | None:
+    """Return the runner of a `Machine`, for tools that work without a group. It is None for any other."""
+    return machine._mosaik_runner if isinstance(machine, Machine) else None  # pyright: ignore[reportPrivateUsage]
 
 
 def _tuple_of(*types: Any) -> Any:

@@ -1,17 +1,18 @@
 """Creation of the state machine that a configuration file names."""
 
 from importlib import import_module
-from typing import Any, TypeGuard
+from typing import Any, Final, TypeGuard
 
 from mosaik.errors import ConfigError
-from mosaik.machines.key_value import KeyValue
 from mosaik.machines.protocol.state_machine import StateMachine
+
+_DEFAULT: Final = "mosaik.machines:KeyValue"
 
 
 def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
     """Call the factory at ``package.module:name``. The default is `KeyValue`."""
     if name is None:
-        return KeyValue()
+        name = _DEFAULT
     module, _, attribute = name.partition(":")
     try:
         machine: object = getattr(import_module(module), attribute)()

@@ -7,8 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
-from mosaik.errors import Rejected
-from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.errors import CodecError, Rejected
 from mosaik.machines.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
 from mosaik.machines.protocol.events import EventHistory
 from mosaik.machines.values.copying import detach
@@ -96,6 +95,19 @@ def _refuse_prefixes(caller: Caller, _request: object) -> None:
         raise caller.denial("is limited to prefixes, which only KeyValue has")
 
 
+class StateSize(NamedTuple):
+    """What a machine reports of its size, for `GroupReport`. It leaves out what it does not measure.
+
+    Attributes:
+        attributes: The name, the number of rows and the bytes of each attribute.
+    """
+
+    state_bytes: int | None = None
+    quota_bytes: int | None = None
+    leases: int | None = None
+    attributes: Sequence[tuple[str, int, int]] = ()
+
+
 class Internals(NamedTuple):
     """What mosaik needs from a machine besides its public members. `internals_of` returns it.
 
@@ -113,19 +125,20 @@ class Internals(NamedTuple):
         event_history: The events that `Group.read_events` serves. They are part of the state. This
             and `leader_timers` are the same objects for the life of the machine.
         leader_timers: The timers for which the leader proposes commands.
-        runner: Runs the code of a `Machine`, and applies its effects. It too is always the same object.
-        set_query_context: Receives the function that returns the context for a query. A `Machine`
-            gets it through `Runner.join` instead.
+        set_query_context: Receives the function that returns the context for a query.
         authorize: Raises `PermissionDenied` for a command, query or event request that a caller may
             not make, although its role allows that kind of request. It reads the state only for a query,
             which must then run at once.
         apply_plain: Does `apply` for as many of the first commands as are quick, need no context,
             cannot be rejected and return an immutable value. It returns their results.
-        state_layout: Describes what the bytes of a snapshot depend on, besides the state and the
-            version. Members compare their digests only if it is equal.
         is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
         typed_results: The results that are encoded by their declared types.
         isolates_queries: False if `query` runs no code of the application, and uses no context variable.
+        measure: Returns the size of the state. It must be quick.
+        max_command_bytes: The largest encoded command, if that is less than an entry can hold.
+        retires_commands: True if the code may lack the commands of superseded versions.
+        describe_misuse: Returns the remedy for a value that is not the expected `Command` or `Query`, or "".
+        describe_undecodable: Returns why a peer's or a client's command could not be decoded.
     """
 
     required_version: Callable[[Any], int]
@@ -135,14 +148,17 @@ class Internals(NamedTuple):
     state_types: Callable[[], Mapping[str, str]] = dict
     event_history: EventHistory | None = None
     leader_timers: Timers | None = None
-    runner: Runner | None = None
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
     authorize: Callable[[Caller, object], None] = _refuse_prefixes
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
-    state_layout: Callable[[], str] = str
     is_event_chunk: Callable[[bytes], bool] = lambda _: False
     typed_results: TypedResults = NO_TYPED_RESULTS
     isolates_queries: bool = True
+    measure: Callable[[], StateSize] = StateSize
+    max_command_bytes: int | None = None
+    retires_commands: bool = False
+    describe_misuse: Callable[[object, type], str] = lambda _request, _expected: ""
+    describe_undecodable: Callable[[CodecError], str] = str
 
 
 @lru_cache(maxsize=256)

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from mosaik.errors import Rejected
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.protocol.isolation import Isolation
 from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
@@ -88,7 +89,7 @@ class _Script:
         machine.reset()
         end = ApplyContext(Cursor(1, self.length), _START_MS + 1000 * self.length, bytes(32))
         internals_of(machine).set_query_context(lambda: end)
-        if (runner := internals_of(machine).runner) is not None:
+        if (runner := runner_of(machine)) is not None:
             runner.join(lambda: end, Budget)
         self._apply(machine, 0, count)
         return machine
@@ -120,7 +121,7 @@ class _Script:
 
 
 def _result_of(machine: _Machine, command: Any, context: ApplyContext) -> Any:
-    if (runner := internals_of(machine).runner) is None:
+    if (runner := runner_of(machine)) is None:
         (result,) = machine.apply_batch([(command, context)])
         return result
     try:

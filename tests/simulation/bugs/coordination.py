@@ -15,7 +15,7 @@ from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import Lease
 from mosaik.coordination.target import Target
 from mosaik.groups.clients.wire import Kind, Replies
-from mosaik.groups.runtime.machine.host import LeaderClock
+from mosaik.groups.runtime.machine.replay.clock import LeaderClock
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.results import LeaseRecord
 from mosaik.machines.protocol.events import EventHistory, EventPage, EventRequest

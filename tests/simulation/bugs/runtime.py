@@ -19,8 +19,8 @@ from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.log.io import LogIO, WriteOutcome
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
 from mosaik.groups.runtime.machine.idempotency import KeyTable
+from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable
 from mosaik.groups.runtime.requests.outcomes import InFlight
 from mosaik.groups.runtime.requests.owner import Requests

@@ -12,10 +12,11 @@ from typing import Any, Final
 from mosaik.consensus import Position
 from mosaik.errors import CodecError
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord
 from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation import parts
 from mosaik.machines.machine.replication.leader import evaluator, tip
 from mosaik.machines.machine.rows.store import Rows
@@ -98,7 +99,7 @@ class OfficeMonitor:
 
     def _check_replica(self, host: MachineHost) -> None:
         applier, node, ledger = host.applier, self._node, self._context.ledger
-        runner, index = applier._runner, applier.applied
+        runner, index = runner_of(host.machine), applier.applied
         assert runner is not None
         key = node.cluster_id, applier.last_id.term, index
         revision = runner.history.revision

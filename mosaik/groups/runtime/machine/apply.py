@@ -14,8 +14,8 @@ event loop more than the overlap would gain.
 
 A chunk is either consecutive commands of one term, or one other entry. Commands stay in columns, as
 their runs hold them. The only objects that are built per command are the command, its context and,
-in a session, its encoded result. The `Applier` decides what is applied when, and its `Executor` calls
-a `StateMachine` or applies the logged effects of a `Machine`.
+in a session, its encoded result. The `Applier` decides what is applied when, and the `ReplicaExecutor` of
+the machine's kind applies it.
 
 The applier also tracks what a snapshot must say about the applied entries. While the machine is being
 restored from a snapshot, the applier is *suspended*.
@@ -27,27 +27,23 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.errors import ApplyError, GroupMismatch
+from mosaik.errors import GroupMismatch
 from mosaik.groups.runtime.activity import CommandCounts
-from mosaik.groups.runtime.machine.executors.base import Executor
-from mosaik.groups.runtime.machine.executors.columns import Commands, to_columns
-from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
+from mosaik.groups.runtime.machine.columns import Commands, to_columns
+from mosaik.groups.runtime.machine.executor import ReplicaExecutor, calling
 from mosaik.groups.runtime.machine.idempotency import limits_after
 from mosaik.groups.runtime.machine.session_table import SessionState, SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
-from mosaik.machines.machine.replication.executor import EffectsExecutor
-from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.entry import HEADER_SIZE, Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
@@ -82,6 +78,20 @@ class EntrySource(Protocol):
         ...
 
 
+class ReplicaParts(Protocol):
+    """The applier's use of a `MachineKind`."""
+
+    @property
+    def machine(self) -> AnyMachine: ...
+
+    @property
+    def code(self) -> MachineCode: ...
+
+    def create_executor(
+        self, group: bytes, sessions: SessionTable, isolation: Isolation, counts: CommandCounts
+    ) -> ReplicaExecutor: ...
+
+
 class Applier:
     """The component that applies committed entries to a state machine, in order.
 
@@ -91,7 +101,7 @@ class Applier:
 
     def __init__(
         self,
-        machine: AnyMachine,
+        kind: ReplicaParts,
         group: bytes,
         on_applied: Callable[[int, int, Sequence[Any]], None],
         guard: Callable[[Callable[[], None]], None],
@@ -100,17 +110,11 @@ class Applier:
     ) -> None:
         self.isolation: Final = isolation or Isolation()
         counts = counts or CommandCounts()
-        self._machine = machine
+        self.machine: Final = kind.machine
         self._group = group
-        self.code: Final = MachineCode(machine)
-        self.sessions: Final = SessionTable(machine)
-        self._runner: Final = internals_of(machine).runner
-        self._parts: Final = StagedParts(self._runner) if self._runner else None
-        self._executor: Final[Executor] = (
-            EffectsExecutor(machine, self._runner, self.sessions, counts)
-            if self._runner
-            else ReplayExecutor(machine, group, self.code, self.sessions, self.isolation, counts)
-        )
+        self.code: Final = kind.code
+        self.sessions: Final = SessionTable(kind.machine)
+        self._executor: Final = kind.create_executor(group, self.sessions, self.isolation, counts)
         self._on_applied = on_applied
         self._guard = guard
         self._loop = asyncio.get_running_loop()
@@ -148,12 +152,10 @@ class Applier:
 
     async def wait_until_whole(self) -> None:
         """Return when no migration is applied in part. A snapshot would omit those parts."""
-        while self._parts is not None and not self._parts.is_empty.is_set():
-            await self._parts.is_empty.wait()
+        await self._executor.wait_until_whole()
 
     def _update_prepared(self) -> None:
-        has_run = self._runner is None or self._runner.is_prepared(self.version)
-        self.is_prepared = has_run and self.mismatch is None
+        self.is_prepared = self._executor.is_prepared(self.version) and self.mismatch is None
 
     def _adopt(self, record: MachineRecord, index: int) -> None:
         self.mismatch = self.code.require(record, f"in the log at index {index}")
@@ -195,12 +197,8 @@ class Applier:
     def suspend(self) -> None:
         """Apply nothing until `resume` or `restart`."""
         self._discard_reads()
-        self._discard_parts()
+        self._executor.discard_partial()
         self.is_suspended = True
-
-    def _discard_parts(self) -> None:
-        if self._parts is not None:
-            self._parts.discard()
 
     def resume(self, last: LogId, metadata: SnapshotMetadata, sessions: list[SessionState]) -> None:
         """Continue after ``last``, which the machine has from a snapshot or in its own durable state."""
@@ -225,22 +223,11 @@ class Applier:
     def restart(self) -> None:
         """Reset the machine and the session table. Raise `ApplyError` if ``reset()`` raises."""
         self.rewind()
-        self._discard_parts()
+        self._executor.discard_partial()
         self.is_prepared = True
         self.is_suspended = False
-        with self._calling("reset", 0):
-            self.isolation.run(self._machine.reset)
-
-    @contextmanager
-    def _calling(self, method: str, index: int) -> Generator[None]:
-        """Turn an exception from a method of the machine into an `ApplyError`."""
-        try:
-            yield
-        except Exception as error:  # Application code may raise anything.
-            raise ApplyError(
-                f"{type(self._machine).__name__} raised {type(error).__name__} in {method}(): {error}",
-                index=index,
-            ) from error
+        with calling(self.machine, "reset", 0):
+            self.isolation.run(self.machine.reset)
 
     def stop(self) -> None:
         self.is_stopped = True
@@ -304,7 +291,6 @@ class Applier:
         """Apply one chunk of the buffer's first item, or as much of it as fits before ``until``."""
         start = self.applied + 1 - commands.first
         chunk = commands.part(start, self._chunk)
-        self._discard_parts()
         results = self._executor.apply(chunk, self.version, until)
         count = len(results)
         if start + count == len(commands.payloads):
@@ -324,9 +310,11 @@ class Applier:
         if starts_cluster(self._metadata, entry.index):
             self._start_cluster(entry)
         if (record := machine_record_of(entry)) is not None:
-            self._activate(record, entry.index)
-        if self._parts is not None:
-            self._parts.apply(entry)
+            self._adopt(record, entry.index)
+        self._executor.apply_other(entry, self.version, metadata.machine.version)
+        if metadata.machine.version > self.version:
+            message = "%s: machine version %d is in force from index %d"
+            log.info(message, type(self.machine).__name__, metadata.machine.version, entry.index)
         self._buffer.popleft()
         self._metadata = metadata
         self.version = self._metadata.machine.version
@@ -367,18 +355,5 @@ class Applier:
         index, configuration = self._metadata.configs[-1]
         # Log time is rounded down to a millisecond.
         origin = (entry.time_ms + 1) * 1000 if index > 1 or configuration.volatile else 0
-        if self._runner is not None:
-            self._discard_parts()
-            self._runner.start_cluster(origin)
-            return
         fields = entry.cursor, entry.time_ms, self._group, entry.checksum, self.version
-        with self._calling("on_new_cluster", entry.index):
-            self.isolation.run(self._machine.on_new_cluster, ApplyContext(*fields), origin)
-
-    def _activate(self, record: MachineRecord, index: int) -> None:
-        self._adopt(record, index)
-        if self._runner is None:
-            self.isolation.run(self.code.migrate, self.version, record.version, index)
-        if record.version > self.version:
-            message = "%s: machine version %d is in force from index %d"
-            log.info(message, type(self._machine).__name__, record.version, index)
+        self._executor.start_cluster(ApplyContext(*fields), origin)

@@ -6,11 +6,8 @@ from typing import Any, Final
 from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge
-from mosaik.machines.machine.base import Machine
-from mosaik.machines.machine.declarations.methods import NAME_FIELD
-from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
-from mosaik.machines.protocol.calls import Command, describe_misuse, preview
-from mosaik.machines.protocol.state_machine import StateMachine
+from mosaik.machines.protocol.calls import Command, preview
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.type_info import bounded_structs, has_bounded_depth
@@ -39,8 +36,8 @@ class CommandCodec:
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._machine = type(machine).__name__
-        self._has_methods = isinstance(machine, Machine)
-        limit = MAX_COMMAND_BYTES if self._has_methods else _MAX_COMMAND
+        self._internals = internals_of(machine)
+        limit = self._internals.max_command_bytes or _MAX_COMMAND
         codec: Codec[Any] = Codec(machine.command_type, limit=limit, strict=True)
         self._codec = codec
         #: True if the command type itself bounds the nesting depth.
@@ -111,8 +108,7 @@ class CommandCodec:
             raise self._invalid_command(command, str(error.__cause__)) from error
 
     def _invalid_command(self, command: Any, reason: str) -> CodecError:
-        if self._has_methods:
-            reason = describe_misuse(command, Command) or reason
+        reason = self._internals.describe_misuse(command, Command) or reason
         return CodecError(f"{preview(command)} is not a command of {self._machine}: {reason}")
 
     def check_all(self, payloads: Sequence[bytes]) -> list[Any]:
@@ -144,9 +140,7 @@ class CommandCodec:
         try:
             decoded = self._codec.decode(command)
         except CodecError as error:
-            reason = str(error)
-            if self._has_methods and reason.endswith(f"`$.{NAME_FIELD}`"):
-                reason = f"{error.__cause__}. If that command was retired, update the caller"
+            reason = self._internals.describe_undecodable(error)
             raise CodecError(f"not a command of {self._machine}: {reason}") from error
         if type(decoded) not in self._bounded and self._is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")

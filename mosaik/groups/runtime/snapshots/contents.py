@@ -25,10 +25,11 @@ from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation import old_snapshot
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import Hasher, internals_of
+from mosaik.machines.protocol.state_machine import Hasher
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -197,7 +198,7 @@ async def restore(
 ) -> Restored:
     """Restore a machine from a verified snapshot. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
-    runner = internals_of(machine).runner
+    runner = runner_of(machine)
     is_converted = False
 
     def consume(chunks: Iterable[bytes]) -> None:

@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 A snapshot's chunks are hashed while they are written (see `StateMachine.state_digest`), and the digest is
 sent to every member. Two digests are compared only if they are of the same log entry and come from the same
-versions of the machine and of mosaik, with the same class names. Every difference is reported. A member is
+versions of the machine and of mosaik. Every difference is reported. A member is
 *outvoted* if a majority of the voters, and at least two, have one digest and it has another. Each member
 judges only itself; see `mosaik.groups.runtime.fence`.
 
@@ -93,8 +93,8 @@ class StateDigests:
         self._machine = machine
         self._policy = policy
         self._is_supported = machine.supports_snapshots and machine.state_digest() is not None
-        layout = internals_of(machine).state_layout()
-        self._code = Digest(f"mosaik {__version__}, machine {machine.version}, {layout}")
+        # Members compare this text, so the separator at its end stays.
+        self._code = Digest(f"mosaik {__version__}, machine {machine.version}, ")
         self._loop = asyncio.get_running_loop()
         self.point: int | None = None
         self.is_check = False

@@ -23,7 +23,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVa
 
 import msgspec
 
-from mosaik.errors import ConfigError
+from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import evaluate, require_supported
 from mosaik.machines.protocol.calls import Command, Query
 from mosaik.machines.values.classes import require_storable
@@ -45,6 +45,13 @@ class _Named(msgspec.Struct, gc=False):
 
 
 _decode_name: Final = msgspec.msgpack.Decoder(_Named).decode
+
+
+def describe_undecodable(error: CodecError) -> str:
+    """Return why a command could not be decoded, with the remedy if its name is unknown."""
+    if str(error).endswith(f"`$.{NAME_FIELD}`"):
+        return f"{error.__cause__}. If that command was retired, update the caller"
+    return str(error)
 
 
 def name_in(call: bytes) -> str:

@@ -209,6 +209,11 @@ class Runner:
                     encoded[name] = encode_effects(Effects(Status.SUCCEEDED, None, changes))
         return encoded
 
+    def attribute_sizes(self) -> list[tuple[str, int, int]]:
+        """Return the name, the number of rows and the bytes of each attribute that has rows."""
+        names = sorted(name for name in self.rows.heads if not name.startswith("@"))
+        return [(name, *self.rows.size_of(name)) for name in names]
+
     def _visible_rows(self) -> Rows:
         return self.rows_with(self._plain) if self._plain else self.rows
 

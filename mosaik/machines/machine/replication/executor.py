@@ -7,21 +7,24 @@ from msgspec.structs import replace
 from mosaik.errors import ApplyError, InternalError, VersionNotInForce
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.activity import CommandCounts
-from mosaik.groups.runtime.machine.executors.base import Executor
-from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.columns import Commands
+from mosaik.groups.runtime.machine.executor import ReplicaExecutor
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.machine.declarations.methods import name_in
 from mosaik.machines.machine.evaluation.effects import Status, decode_effects
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.migration_parts import StagedParts
+from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.session_header import split_effects
 
 #: How the metrics name each `Status`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected")
 
 
-class EffectsExecutor(Executor):
+class EffectsExecutor(ReplicaExecutor):
     """Applies effects, and checks that the session table admits exactly the commands that the leader ran."""
 
     def __init__(
@@ -33,6 +36,7 @@ class EffectsExecutor(Executor):
     ) -> None:
         super().__init__(b"", sessions)
         self._runner = runner
+        self._parts = StagedParts(runner)
         self._counts = counts
         # During a rollout, the leader's result may have fields that this code lacks.
         declared = (machine.command_type, machine.query_type, machine.result_type)
@@ -43,6 +47,7 @@ class EffectsExecutor(Executor):
         self._first = 0
 
     def apply(self, chunk: Commands, version: int, until: float) -> list[Any]:
+        self._parts.discard()
         self._effects, payloads = zip(*map(split_effects, chunk.payloads), strict=True)
         self._outcomes = [None] * len(payloads)
         self._first = chunk.first
@@ -53,6 +58,23 @@ class EffectsExecutor(Executor):
         self._counts.record_named(chunk.first, chunk.times_ms, outcomes)
         self._effects = ()
         return results
+
+    def start_cluster(self, context: ApplyContext, origin: int) -> None:
+        self._parts.discard()
+        self._runner.start_cluster(origin)
+
+    def apply_other(self, entry: Entry[Any], old_version: int, new_version: int) -> None:
+        self._parts.apply(entry)
+
+    def is_prepared(self, version: int) -> bool:
+        return self._runner.is_prepared(version)
+
+    def discard_partial(self) -> None:
+        self._parts.discard()
+
+    async def wait_until_whole(self) -> None:
+        while not self._parts.is_empty.is_set():
+            await self._parts.is_empty.wait()
 
     def _apply_commands(
         self,

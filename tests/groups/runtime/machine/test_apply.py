@@ -11,6 +11,7 @@ import pytest
 
 from mosaik.errors import ApplyError, MosaikError
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines import ApplyContext, Counter
 from mosaik.primitives.encoding.codec import Codec
@@ -58,7 +59,7 @@ class ApplierHarness:
     def __init__(self, machine: Counter, source: FakeSource) -> None:
         self.applied: list[tuple[int, Any]] = []
         self.failed: asyncio.Future[MosaikError] = asyncio.get_running_loop().create_future()
-        self.applier = Applier(machine, bytes(32), self._on_applied, self._guard)
+        self.applier = Applier(kind_of(machine), bytes(32), self._on_applied, self._guard)
         self.applier.attach(source)
 
     def _on_applied(self, first: int, term: int, results: Sequence[Any]) -> None:

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from mosaik.errors import ApplyError
-from mosaik.groups.runtime.machine.executors.columns import Commands
-from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
+from mosaik.groups.runtime.machine.columns import Commands
+from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines import ApplyContext, KeyValue

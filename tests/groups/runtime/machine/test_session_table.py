@@ -10,9 +10,9 @@ import pytest
 
 from mosaik.errors import CodecError, IdempotencyConflict
 from mosaik.groups.runtime.machine import idempotency, session_table
-from mosaik.groups.runtime.machine.executors.columns import Commands
-from mosaik.groups.runtime.machine.executors.replay import ReplayExecutor
+from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord, KeysFull
+from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.session_table import (
     CachedResult,
     Session,

@@ -6,11 +6,11 @@ from typing import Any, ClassVar, Final
 
 from mosaik import Machine, command, query
 from mosaik.machines import ApplyContext
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.rows.store import Rows
-from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.position import Cursor
 
 CONTEXT: Final = ApplyContext(Cursor(1, 1), 0, bytes(32))
@@ -44,7 +44,7 @@ class Replicas:
         body = {name: default for name, (_, default) in attributes.items()}
         body["__annotations__"] = {name: of for name, (of, _) in attributes.items()}
         self.machine: Any = types.new_class("It", (Scripted,), {}, lambda it: it.update(body))()
-        runner = internals_of(self.machine).runner
+        runner = runner_of(self.machine)
         assert runner is not None
         self.runner: Runner = runner
         self.budget = Budget()

@@ -15,14 +15,15 @@ from mosaik.consensus import Accepted, Position, Refused
 from mosaik.errors import CodecError
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.machine.session_table import CachedResult
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.replication.leader import evaluator
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.machines.machine.replication.migration_parts import StagedParts
-from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.session_header import SessionId, stamp, with_effects
 from tests.planting import Change, edits, returns, skips
@@ -65,9 +66,11 @@ class Leader:
     def __init__(self) -> None:
         self.machine = Tally()
         self.lines = Tally.transcript = []
-        runner = internals_of(self.machine).runner
+        runner = runner_of(self.machine)
         assert runner is not None
-        self.applier = Applier(self.machine, bytes(32), self._on_applied, lambda work: work())
+        self.applier = Applier(
+            kind_of(self.machine), bytes(32), self._on_applied, lambda work: work()
+        )
         self.applier.attach(Mock(entries=self._entries))
         runner.join(lambda: self.applier.context_at(0), Budget)
         self.evaluator = Evaluator(self.machine, runner, self.applier, lambda run: run(), Mock())

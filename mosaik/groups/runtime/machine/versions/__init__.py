@@ -11,9 +11,6 @@ A record takes effect when it is *applied*, so it is never lost by a truncation.
 checks that the local code implements it (`MachineCode`), and then migrates a `StateMachine`. A `Machine` is
 migrated by the leader alone; see `mosaik.machines.machine.replication.leader.migration`.
 
-A `Machine` replays no command, so its code must fit only the newest record. While it differs from an earlier
-one, the node applies the log but runs no command or query. It stops if it catches up in that state.
-
 * `activation` decides when the leader appends a record, and keeps requests that are too new out of the log.
 * `code` compares the log's records with this node's code.
 """

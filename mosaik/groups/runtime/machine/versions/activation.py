@@ -32,18 +32,17 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from mosaik.consensus import Refused, Submit, View
+from mosaik.consensus import View
 from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.port import CorePort, Reply
-from mosaik.machines.machine.replication.leader.evaluator import Evaluator
+from mosaik.groups.runtime.machine.kind import Leader, Upgrade
+from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.session_header import SessionOp, unwrap
 
@@ -116,10 +115,8 @@ class MigrationFailure(NamedTuple):
 class Activation:
     """The activation of machine versions, as one node sees it."""
 
-    def __init__(
-        self, port: CorePort, applier: Applier, gate: VersionGate, evaluator: Evaluator | None
-    ) -> None:
-        self._evaluator = evaluator
+    def __init__(self, port: CorePort, applier: Applier, gate: VersionGate, leader: Leader) -> None:
+        self._leader = leader
         self._port = port
         self._applier = applier
         self._gate = gate
@@ -132,7 +129,7 @@ class Activation:
             self._code.schemas,
             self._status,
             auto_upgrade=auto_upgrade,
-            newest_only=evaluator is not None,
+            newest_only=internals_of(applier.machine).retires_commands,
         )
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
@@ -286,11 +283,9 @@ class Activation:
             return
         self._proposed = (view.cluster_id, view.term, version)
         record = self._code.payload(version)
-        if self._evaluator is None:
-            self._port.push(Submit(self._port.expect(self._on_reply), [record], EntryKind.VERSION))
-        else:
-            self._evaluator.upgrade(version, record, self._on_migration_failed, self._confirm)
-            self._port.turns.request()
+        self._leader.upgrade(
+            Upgrade(version, record, self._on_refused, self._on_migration_failed, self._confirm)
+        )
 
     def _on_migration_failed(self, error: ApplyError) -> None:
         _, _, version = self._proposed
@@ -315,7 +310,6 @@ class Activation:
             log.warning(message, self._port.name, version, ", ".join(lagging))
         return not lagging
 
-    def _on_reply(self, reply: Reply) -> None:
-        if isinstance(reply, Refused):
-            self._proposed = (b"", 0, 0)  # It was not appended, so allow another proposal.
-            self._was_refused = True
+    def _on_refused(self) -> None:
+        self._proposed = (b"", 0, 0)  # It was not appended, so allow another proposal.
+        self._was_refused = True

@@ -16,7 +16,6 @@ from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.hard_state import LOG_FORMAT
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
-    ROW_SCHEMA,
     MachineRecord,
     Schema,
     describe_changed_default,
@@ -36,7 +35,6 @@ class MachineCode:
         self._name = type(machine).__name__
         self._signature = bytes(machine.signature())
         self._internals = internals_of(machine)
-        self._runner = self._internals.runner
         self._types = dict(self._internals.state_types())
         self.version: Final = machine.version
         if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
@@ -67,19 +65,19 @@ class MachineCode:
         """Return the encoded record of a version. It is empty if there is nothing to record."""
         if version == 1 and not self.schemas[0]:
             return b""
-        rows = self._runner.default_rows(version) if self._runner else {}
+        rows = self._default_rows(version)
         return machine_record_codec.encode(with_default_rows(self.record(version), rows))
+
+    def _default_rows(self, version: int) -> dict[str, bytes]:
+        return {}
 
     def describes(self, record: MachineRecord) -> bool:
         """Return True if the record has a schema, and it is not that of a machine before a rebind."""
         return record.signature == self._signature and bool(record.schema)
 
     def can_complete(self, record: MachineRecord) -> bool:
-        """Return True if a record lacks a schema of commands or of rows that this code can supply."""
-        if not self.describes(record):
-            return bool(self.schemas[record.version - 1])
-        has_rows = self._runner is not None and record.version == self.version
-        return has_rows and all(path != ROW_SCHEMA for path, _ in record.types)
+        """Return True if a record lacks a schema that this code can supply."""
+        return not self.describes(record) and bool(self.schemas[record.version - 1])
 
     def require_version(self, version: int, where: str) -> None:
         """Raise `GroupMismatch` unless this code implements a version that is in force ``where``."""
@@ -93,33 +91,38 @@ class MachineCode:
     def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         """Check that this code has a record's version, with the same schema, state types and defaults.
 
-        A `Machine` need not fit a superseded version. So its difference from an earlier version is
-        returned instead of raised, and counts only if no later record follows.
+        A difference from a version that the code need not fit is returned instead of raised. It counts
+        only if no later record follows.
         """
         self.require_version(record.version, where)
         mismatch = self._compare(record, where) if self.describes(record) else None
-        if mismatch is not None and (self._runner is None or record.version == self.version):
+        if mismatch is not None and self._must_fit(record.version):
             raise mismatch
         return mismatch
 
+    def _must_fit(self, version: int) -> bool:
+        return True  # A replay runs the commands of every version.
+
+    def _has_schema(self, version: int) -> bool:
+        return bool(self.schemas[version - 1])
+
+    def _describe_misfit(self, record: MachineRecord) -> str | None:
+        """Return how the state of a record differs from this code's, besides its types and defaults."""
+        return None
+
     def _compare(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         schema = self.schemas[record.version - 1]
-        if (schema or self._runner) and record.schema != schema:
+        if self._has_schema(record.version) and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
             return GroupMismatch.at(record.version, difference)
         name, defaults = self._name, self._internals.state_defaults(record.version)
         change = describe_changed_type(name, self._types, record.types)
-        if self._runner is not None:
-            change = change or self._runner.definition.state.describe_misfit(name, record)
+        change = change or self._describe_misfit(record)
         change = change or describe_changed_default(name, defaults, record.defaults)
         return GroupMismatch(change) if change else None
 
     def enforce(self, record: MachineRecord) -> None:
-        """Limit what the commands of a `Machine` write to the record that is now in force."""
-        if self._runner is not None:
-            self._runner.enforce(
-                record if self.describes(record) else MachineRecord(record.version)
-            )
+        """Limit what commands write to the record that is now in force, if the machine can."""
 
     def migrate(self, old: int, new: int, index: int) -> None:
         for version in range(old + 1, new + 1):

@@ -1,12 +1,12 @@
 """The leader's part in the timers of a `Machine`. See `mosaik.machines.machine.declarations.schedule`."""
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 from mosaik.errors import Offline
+from mosaik.groups.runtime.machine.kind import Propose
 from mosaik.groups.runtime.turns import Turns
 from mosaik.machines.machine.declarations.schedule import FireTimer, Timer
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -20,9 +20,7 @@ _RETRY_DELAY: Final = 0.1
 class Alarm:
     """Proposes the timers that are due, one round at a time. Its turns also wake a quiescent group."""
 
-    def __init__(
-        self, runner: Runner, turns: Turns, propose: Callable[[Any], asyncio.Future[Any]]
-    ) -> None:
+    def __init__(self, runner: Runner, turns: Turns, propose: Propose) -> None:
         self._runner = runner
         self._turns = turns
         self._propose = propose

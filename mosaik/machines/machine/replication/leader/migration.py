@@ -2,7 +2,7 @@
 
 They may rewrite every row, so they run on a thread, on a fork of the applied state. Queries go on, and
 commands wait. Their effects become ``MIGRATION`` entries, which a ``VERSION`` entry ends. At the start of a
-cluster, that entry repeats the version in force. See also `mosaik.machines.machine.replication.migration_parts`.
+cluster, that entry repeats the version in force. See also `migration_parts`.
 """
 
 from collections import deque

@@ -2,13 +2,14 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from mosaik.consensus import Accepted, Consensus, Submit
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.kind import Propose, Upgrade
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -27,7 +28,9 @@ _PAUSE: Final = 0.02
 
 
 class MachineLeader:
-    """The work of a `Machine`'s leader. It does nothing while this node is not the leader."""
+    """The `Leader` of a `Machine`."""
+
+    runs_migrations = True
 
     def __init__(
         self,
@@ -35,7 +38,7 @@ class MachineLeader:
         machine: AnyMachine,
         runner: Runner,
         applier: Applier,
-        propose: Callable[[Any], asyncio.Future[Any]],
+        propose: Propose,
     ) -> None:
         self._port = port
         self._runner = runner
@@ -49,8 +52,25 @@ class MachineLeader:
         self._reported: set[tuple[type, type]] = set()
         self._interval_end = -inf
 
+    def submit(
+        self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
+    ) -> None:
+        self.evaluator.submit(payloads, reply, is_forwarded=is_forwarded)
+
+    def upgrade(self, upgrade: Upgrade) -> None:
+        self.evaluator.upgrade(upgrade.version, upgrade.record, upgrade.on_failed, upgrade.confirm)
+        self._port.turns.request()
+
+    def follow_leadership(self) -> None:
+        self.evaluator.follow(self._port.view)
+
+    def on_applied(self) -> None:
+        self.schedule_work()
+
+    def on_state_replaced(self) -> None:
+        self.evaluator.drop_tip()
+
     def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
-        """Return the first input for the core's step with these clocks, if there is one."""
         if not self.evaluator.has_work or now < self._paused_until:
             return None
         if self._applier.is_suspended:
@@ -71,7 +91,6 @@ class MachineLeader:
             self._port.resign()
 
     def schedule_work(self) -> None:
-        """Propose the timers that are due, and request the turns that are needed."""
         port = self._port
         if port.core is None or not port.core.view.is_leader:
             return

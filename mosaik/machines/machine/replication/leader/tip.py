@@ -7,8 +7,8 @@ from typing import Any, Final
 from mosaik.consensus import Position
 from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.executors.base import Executor
-from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.columns import Commands
+from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget

@@ -1,17 +1,23 @@
-"""The admission of commands, which is the same at the leader's tip and on every replica."""
+"""From committed entries to their results.
+
+`Executor` admits commands, which is the same on every replica and at the tip of a `Machine`'s leader.
+`ReplicaExecutor` adds what a `MachineKind` does with the other entries.
+"""
 
 from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from itertools import repeat
 from typing import Any
 
 from mosaik.errors import ApplyError, CodecError, VersionNotInForce
-from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.protocol.state_machine import ApplyContext
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import (
     SessionHeader,
@@ -79,7 +85,9 @@ class Executor(ABC):
         encoded: dict[int, bytes] = {}
         commands = commands_in_runs(entries.payloads, stamp)
         results = self._apply_commands(entries, commands, until, encoded)
-        if isinstance(results[0], VersionNotInForce):  # That uses the session, but no number.
+        if isinstance(results[0], VersionNotInForce):
+            # The command did not run, so a retry may reuse its sequence number. Its session still counts
+            # as active, as it would if `_apply_single` had handled the entry.
             header, _ = _unwrap_first(entries)
             self._sessions.admit(header, entries.first, entries.times_ms[0])
         else:
@@ -122,6 +130,40 @@ class Executor(ABC):
         group, rest = repeat(self._group), (repeat(self._version), repeat(self._caller))
         fields = zip(cursors, entries.times_ms, group, entries.checksums, *rest, strict=False)
         return map(new, repeat(ApplyContext), fields)
+
+
+class ReplicaExecutor(Executor):
+    """The executor of a replica. The `Applier` calls it in log order, and decides when."""
+
+    @abstractmethod
+    def start_cluster(self, context: ApplyContext, origin: int) -> None:
+        """Apply the first entry of a cluster. See `StateMachine.on_new_cluster` for the arguments."""
+
+    @abstractmethod
+    def apply_other(self, entry: Entry[Any], old_version: int, new_version: int) -> None:
+        """Apply any entry that is no command, given the versions in force before and after it."""
+
+    def is_prepared(self, version: int) -> bool:
+        """Return True if no further entry is needed before a command or query of this version."""
+        return True
+
+    def discard_partial(self) -> None:
+        """Forget a change that spans several entries, if only its first ones were applied."""
+
+    async def wait_until_whole(self) -> None:
+        """Return when there is no such change."""
+
+
+@contextmanager
+def calling(machine: object, method: str, index: int) -> Generator[None]:
+    """Turn an exception from a method of the machine into an `ApplyError`."""
+    try:
+        yield
+    except Exception as error:  # Application code may raise anything.
+        raise ApplyError(
+            f"{type(machine).__name__} raised {type(error).__name__} in {method}(): {error}",
+            index=index,
+        ) from error
 
 
 def _unwrap_first(entries: Commands) -> tuple[SessionHeader, bytes]:

@@ -10,8 +10,8 @@ from typing import Any, Final
 from mosaik._util.logging import RateLimitedLog
 from mosaik.errors import ApplyError, CodecError, Rejected
 from mosaik.groups.runtime.activity import CommandCounts
-from mosaik.groups.runtime.machine.executors.base import Executor
-from mosaik.groups.runtime.machine.executors.columns import Commands
+from mosaik.groups.runtime.machine.columns import Commands
+from mosaik.groups.runtime.machine.executor import ReplicaExecutor, calling
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines.protocol.calls import preview, text_of
@@ -20,6 +20,7 @@ from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, i
 from mosaik.machines.values.copying import detach
 from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import Entry
 
 log = logging.getLogger("mosaik.groups")
 
@@ -29,7 +30,7 @@ _SLOW_APPLY: Final = 0.1
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit)
 
 
-class ReplayExecutor(Executor):
+class ReplayExecutor(ReplicaExecutor):
     """Decodes commands and calls the machine. An exception becomes an `ApplyError`."""
 
     def __init__(
@@ -61,6 +62,14 @@ class ReplayExecutor(Executor):
         results = super().apply(chunk, version, until)
         self._counts.record(chunk.first, chunk.times_ms, self._commands, results)
         return results
+
+    def start_cluster(self, context: ApplyContext, origin: int) -> None:
+        with calling(self._machine, "on_new_cluster", context.cursor.index):
+            self._isolated(self._machine.on_new_cluster, context, origin)
+
+    def apply_other(self, entry: Entry[Any], old_version: int, new_version: int) -> None:
+        if new_version > old_version:
+            self._isolated(self._code.migrate, old_version, new_version, entry.index)
 
     def _apply_commands(
         self,

@@ -1,0 +1,116 @@
+"""`MachineKind`: all that the runtime knows about how a state machine is replicated.
+
+Theory of operation
+-------------------
+There are two kinds. A `StateMachine` is *replayed*: the log holds its commands, and every member runs them
+(`replay`). A `Machine` replicates *effects*: the leader runs a command, and the log holds what it changed
+(`mosaik.machines.machine.replication`). They differ in three parts, which the kind supplies:
+
+=================  =====================================================================================
+`MachineCode`      compares this node's code with the records in the log.
+`ReplicaExecutor`  applies committed entries on every member.
+`Leader`           appends commands and versions, and runs timers, while this node is the leader.
+=================  =====================================================================================
+
+`MachineHost` gets the kind once, when the group starts. Sessions, events, snapshots and the activation of
+versions are the same for both kinds, and are not behind this interface.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from mosaik.consensus import Consensus, Submit
+from mosaik.errors import ApplyError
+from mosaik.groups.runtime.machine.apply import Applier, ReplicaParts
+from mosaik.groups.runtime.port import CorePort, Reply
+from mosaik.machines.protocol.context import ApplyContext
+
+#: Submits a command as a caller on this node would. It raises `Offline`.
+Propose = Callable[[Any], asyncio.Future[Any]]
+
+
+class Upgrade(NamedTuple):
+    """A version that the leader is to put in force, and how it reports what became of that.
+
+    Attributes:
+        record: The payload of the ``VERSION`` entry.
+        on_refused: Called if the core did not append that entry.
+        on_failed: Called if the leader's migration raised.
+        confirm: Called at the end of the leader's migration, which is discarded if it returns False.
+    """
+
+    version: int
+    record: bytes
+    on_refused: Callable[[], None]
+    on_failed: Callable[[ApplyError], None]
+    confirm: Callable[[], bool]
+
+
+class Leader(Protocol):
+    """The work of the leader. Every member has this object, which is idle while another member leads."""
+
+    @property
+    def runs_migrations(self) -> bool:
+        """True if `upgrade` converts the state before it appends the version, which may take long."""
+        ...
+
+    def submit(
+        self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
+    ) -> None:
+        """Append valid commands. ``reply`` gets one answer for each part of them, in order."""
+        ...
+
+    def upgrade(self, upgrade: Upgrade) -> None:
+        """Append a version, unless the leadership ends first."""
+        ...
+
+    def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
+        """Return an input that must come first in the core's step with these clocks, if there is one."""
+        ...
+
+    def follow_leadership(self) -> None:
+        """Start or stop leading as the port's view says. Call it whenever that may have changed."""
+        ...
+
+    def schedule_work(self) -> None:
+        """Propose the timers that are due, and request the turns that are needed."""
+        ...
+
+    def on_applied(self) -> None:
+        """Do `schedule_work` after entries were applied."""
+        ...
+
+    def on_state_replaced(self) -> None:
+        """Discard all that was derived from the applied state."""
+        ...
+
+
+class Schedule(Protocol):
+    """The timers that an operator can list and cancel."""
+
+    def timers(self) -> Iterable[tuple[str, int, str]]:
+        """Return the key, the due time in milliseconds and the command's name of each, in firing order."""
+        ...
+
+    def cancellation(self, key: str) -> object:
+        """Return the command that removes a timer. Raise `ConfigError` for an invalid key."""
+        ...
+
+
+class MachineKind(ReplicaParts, Protocol):
+    """One state machine, with the parts that replicate it."""
+
+    def join(
+        self,
+        port: CorePort,
+        applier: Applier,
+        propose: Propose,
+        query_context: Callable[[], ApplyContext],
+    ) -> Leader:
+        """Connect the machine to its group. Call it once."""
+        ...
+
+    def schedule(self) -> Schedule:
+        """Return the machine's named timers. Raise `ConfigError` if this kind has none."""
+        ...

@@ -1,0 +1,6 @@
+"""A `StateMachine` in a running group: the log holds its commands, and every member runs them.
+
+* `kind` is what the runtime sees of it. It builds the parts below.
+* `executor` calls the machine.
+* `leader` appends commands as they are, and runs the machine's timers with a `clock`.
+"""

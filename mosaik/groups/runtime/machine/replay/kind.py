@@ -1,0 +1,47 @@
+"""`ReplayKind`, the `MachineKind` of a `StateMachine`."""
+
+from collections.abc import Callable
+from typing import Final
+
+from mosaik.errors import ConfigError
+from mosaik.groups.runtime.activity import CommandCounts
+from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.kind import Propose, Schedule
+from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
+from mosaik.groups.runtime.machine.replay.leader import ReplayLeader
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.groups.runtime.port import CorePort
+from mosaik.machines.protocol.context import ApplyContext
+from mosaik.machines.protocol.isolation import Isolation
+from mosaik.machines.protocol.state_machine import internals_of
+
+
+class ReplayKind:
+    """Replicates a machine by running its commands on every member."""
+
+    def __init__(self, machine: AnyMachine) -> None:
+        self.machine: Final = machine
+        self.code: Final = MachineCode(machine)
+
+    def create_executor(
+        self, group: bytes, sessions: SessionTable, isolation: Isolation, counts: CommandCounts
+    ) -> ReplayExecutor:
+        return ReplayExecutor(self.machine, group, self.code, sessions, isolation, counts)
+
+    def join(
+        self,
+        port: CorePort,
+        applier: Applier,
+        propose: Propose,
+        query_context: Callable[[], ApplyContext],
+    ) -> ReplayLeader:
+        internals = internals_of(self.machine)
+        internals.set_query_context(query_context)
+        return ReplayLeader(port, internals.leader_timers, applier, propose)
+
+    def schedule(self) -> Schedule:
+        raise ConfigError(
+            f"only a Machine has timers, and this group runs {type(self.machine).__name__}; "
+            "select another group"
+        )

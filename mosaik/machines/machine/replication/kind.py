@@ -1,0 +1,59 @@
+"""`EffectsKind`, the `MachineKind` of a `Machine`."""
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from mosaik.groups.runtime.activity import CommandCounts
+from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.runtime.machine.kind import Propose
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.port import CorePort
+from mosaik.machines.machine.declarations.methods import name_in
+from mosaik.machines.machine.declarations.schedule import CancelTimer, check_timer_key
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.code import RowsCode
+from mosaik.machines.machine.replication.executor import EffectsExecutor
+from mosaik.machines.machine.replication.leader.owner import MachineLeader
+from mosaik.machines.protocol.context import ApplyContext
+from mosaik.machines.protocol.isolation import Isolation
+
+
+class _Schedule:
+    """The applied timers, for an operator. It runs no code of the application."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+
+    def timers(self) -> Iterator[tuple[str, int, str]]:
+        return ((each.key, each.due_ms, name_in(each.command)) for each in self._runner.timers())
+
+    def cancellation(self, key: str) -> CancelTimer:
+        return CancelTimer(check_timer_key(key))
+
+
+class EffectsKind:
+    """Replicates a machine by running its commands on the leader, and logging what they changed."""
+
+    def __init__(self, machine: AnyMachine, runner: Runner) -> None:
+        self.machine: Final = machine
+        self.code: Final = RowsCode(machine, runner)
+        self._runner: Final = runner
+
+    def create_executor(
+        self, group: bytes, sessions: SessionTable, isolation: Isolation, counts: CommandCounts
+    ) -> EffectsExecutor:
+        return EffectsExecutor(self.machine, self._runner, sessions, counts)
+
+    def join(
+        self,
+        port: CorePort,
+        applier: Applier,
+        propose: Propose,
+        query_context: Callable[[], ApplyContext],
+    ) -> MachineLeader:
+        self._runner.join(query_context, lambda: Budget(port.settings.election_timeout))
+        return MachineLeader(port, self.machine, self._runner, applier, propose)
+
+    def schedule(self) -> _Schedule:
+        return _Schedule(self._runner)
