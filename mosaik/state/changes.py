@@ -13,7 +13,7 @@ import msgspec
 from mosaik.machines.machine.cells import is_same_cell
 from mosaik.machines.machine.declarations.methods import NAME_FIELD
 from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
-from mosaik.machines.machine.evaluation.effects import Effects
+from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
 from mosaik.machines.protocol.calls import name_of
@@ -76,7 +76,7 @@ class _Side:
         return NoValue.DEFAULT if self.whole is NoValue.DEFAULT else NoValue.ABSENT
 
 
-def touched_by(effects: Effects) -> dict[str, list[Any] | None]:
+def touched_by(effects: CommandEffects) -> dict[str, list[Any] | None]:
     """Return the places that effects write in each attribute. None stands for all places."""
     touched: dict[str, list[Any] | None] = {}
     for operation, name, *rest in effects.changes:

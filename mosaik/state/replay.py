@@ -17,7 +17,7 @@ from mosaik.consensus import advance_metadata
 from mosaik.errors import GroupMismatch
 from mosaik.groups.runtime.snapshots.contents import decode_sessions
 from mosaik.machines.machine.base import Machine, runner_of
-from mosaik.machines.machine.evaluation.effects import Effects, decode_effects
+from mosaik.machines.machine.evaluation.effects import CommandEffects, decode_effects
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind
@@ -41,7 +41,7 @@ def no_rows_error() -> GroupMismatch:
     )
 
 
-def effects_of(entry: Entry[Any]) -> Effects | None:
+def effects_of(entry: Entry[Any]) -> CommandEffects | None:
     """Return the effects of an entry if it is a command that the leader ran."""
     if entry.kind is not EntryKind.COMMAND:
         return None
@@ -75,7 +75,7 @@ class Replay:
     def version(self) -> int:
         return self._metadata.machine.version
 
-    def apply(self, entry: Entry[Any], effects: Effects | None) -> None:
+    def apply(self, entry: Entry[Any], effects: CommandEffects | None) -> None:
         """Apply the next entry, given its `effects_of`."""
         if entry.kind is EntryKind.COMMAND:
             self._parts.discard()

@@ -22,7 +22,7 @@ from mosaik.config import Config
 from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Map
-from mosaik.machines.machine.evaluation.effects import Effects, Status, encode_effects
+from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import (
@@ -202,7 +202,9 @@ def dump_payload(data: bytes) -> None:
 def payloads() -> Iterator[bytes]:
     command = b"\x81\xa1a\x01"
     result = ResultCodec([]).encode({"a": (1, {2.5})})
-    effects = encode_effects(Effects(Status.SUCCEEDED, result, [], [("key", b"\x01")]))
+    effects = encode_effects(
+        CommandEffects(CommandStatus.SUCCEEDED, result, [], [("key", b"\x01")])
+    )
     for payload in (
         command,
         wrap(SessionHeader(SessionOp.COMMAND, 7, 1, 1), command),

@@ -21,7 +21,7 @@ import mosaik
 from mosaik.collections.replica import queue, table, vector
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
-from mosaik.machines.machine.evaluation.effects import Effects
+from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.values import classes
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.storage.store.format.metadata import RecordCodec
@@ -61,7 +61,7 @@ def codecs() -> dict[str, Codec[Any]]:
         for part in ("command", "query"):
             found[f"{type(machine).__name__}.{part}"] = Codec(getattr(machine, f"{part}_type"))
     found["KeyValue.result"] = Codec(KeyValue().result_type)
-    found["effects"] = Codec(Effects)
+    found["effects"] = Codec(CommandEffects)
     found["class in a value"] = Codec(classes.Header)
     found["operator.status"] = Codec(GroupReport)
     found["operator.snapshot"] = Codec(SnapshotReport)

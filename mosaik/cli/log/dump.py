@@ -25,7 +25,7 @@ from mosaik.cli.options import (
 from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.errors import CodecError, Rejected
-from mosaik.machines.machine.evaluation.effects import Effects, Status, decode_effects
+from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
 from mosaik.machines.protocol.calls import preview, text_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.stream import Reader, unpack
@@ -233,11 +233,11 @@ def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
     }
 
 
-def _describe_result(effects: Effects, classes: StandIns) -> str:
+def _describe_result(effects: CommandEffects, classes: StandIns) -> str:
     encoded = effects.result
     if not isinstance(encoded, bytes):
         return repr(encoded)
-    if effects.status is Status.TOO_NEW:
+    if effects.status is CommandStatus.TOO_NEW:
         return encoded.decode()
     result = _results.decode(encoded)
     if isinstance(result, UnavailableResult):  # It holds a class of the application.

@@ -9,7 +9,7 @@ import msgspec
 MAX_COMMAND_BYTES: Final = 4 << 20
 
 
-class Status(IntEnum):
+class CommandStatus(IntEnum):
     """How a command ended. The numbers are part of the log format."""
 
     SUCCEEDED = 0
@@ -19,7 +19,7 @@ class Status(IntEnum):
     TOO_NEW = 3
 
 
-class Effects(msgspec.Struct, array_like=True, gc=False):
+class CommandEffects(msgspec.Struct, array_like=True, gc=False):
     """The outcome of a command and its changes. Decoding it needs no class of the application.
 
     Attributes:
@@ -29,11 +29,11 @@ class Effects(msgspec.Struct, array_like=True, gc=False):
         events: The key and the encoded value of each emitted event.
     """
 
-    status: Status
+    status: CommandStatus
     result: bytes | bool | int | float | None
     changes: list[Any] = []
     events: list[tuple[str, bytes]] = []
 
 
 encode_effects: Final = msgspec.msgpack.Encoder().encode
-decode_effects: Final = msgspec.msgpack.Decoder(Effects).decode
+decode_effects: Final = msgspec.msgpack.Decoder(CommandEffects).decode

@@ -7,7 +7,7 @@ from msgspec import Raw
 
 from mosaik.errors import CodecError
 from mosaik.machines.machine.evaluation.budget import Budget
-from mosaik.machines.machine.evaluation.effects import Effects, Status, encode_effects
+from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.primitives.encoding.chunks import drain
 
 #: A part ends with the change that takes it to this size. A member applies it in a few milliseconds.
@@ -15,12 +15,15 @@ _PART_BYTES: Final = 128 << 10
 _MAX_ROW_BYTES: Final = 12 << 20
 
 
-def split_effects(effects: Effects, budget: Budget) -> list[bytes]:
-    """Empty the effects into at least one part. Each part is encoded `Effects` again."""
-    done = Status.SUCCEEDED
-    parts = [encode_effects(Effects(done, None, it)) for it in _batches(effects.changes, budget)]
+def split_effects(effects: CommandEffects, budget: Budget) -> list[bytes]:
+    """Empty the effects into at least one part. Each part is encoded `CommandEffects` again."""
+    done = CommandStatus.SUCCEEDED
+    parts = [
+        encode_effects(CommandEffects(done, None, it)) for it in _batches(effects.changes, budget)
+    ]
     parts += [
-        encode_effects(Effects(done, None, [], it)) for it in _batches(effects.events, budget)
+        encode_effects(CommandEffects(done, None, [], it))
+        for it in _batches(effects.events, budget)
     ]
     return parts or [encode_effects(effects)]
 

@@ -47,8 +47,8 @@ from mosaik.machines.machine.declarations.schedule import (
 )
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import (
-    Effects,
-    Status,
+    CommandEffects,
+    CommandStatus,
     decode_effects,
     encode_effects,
 )
@@ -98,7 +98,7 @@ class Draft:
 class Evaluated(NamedTuple):
     """The effects of a command, their encoding, and the exception if it failed."""
 
-    effects: Effects
+    effects: CommandEffects
     encoded: bytes
     error: BaseException | None
 
@@ -206,7 +206,9 @@ class Runner:
             # A default that cannot be rows fails the commands that use it, and not the group.
             with suppress(CodecError, TypeError, ValueError):
                 if changes := Transaction(workspace, access).small_default(name):
-                    encoded[name] = encode_effects(Effects(Status.SUCCEEDED, None, changes))
+                    encoded[name] = encode_effects(
+                        CommandEffects(CommandStatus.SUCCEEDED, None, changes)
+                    )
         return encoded
 
     def attribute_sizes(self) -> list[tuple[str, int, int]]:
@@ -249,12 +251,12 @@ class Runner:
         if type(command) is FireTimer:
             timer = first_timer(draft.rows)
             if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
-                effects = Effects(Status.SUCCEEDED, None)
+                effects = CommandEffects(CommandStatus.SUCCEEDED, None)
                 return Evaluated(effects, encode_effects(effects), None)
             fired = draft.remove_timer(timer.key)
         elif type(command) is CancelTimer:
             removal = draft.remove_timer(command.key)
-            effects = Effects(Status.SUCCEEDED, bool(removal), removal)
+            effects = CommandEffects(CommandStatus.SUCCEEDED, bool(removal), removal)
             return Evaluated(effects, encode_effects(effects), None)
         transaction = self._begin(draft, context, budget, self._in_force)
         try:
@@ -269,7 +271,9 @@ class Runner:
         except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the command
             if isinstance(error, TimeLimitExceeded):
                 error.args = (text_of(error) + transaction.describe_large_row(),)
-            effects = Effects(Status.FAILED, self.results.encode(_failure(error)), fired)
+            effects = CommandEffects(
+                CommandStatus.FAILED, self.results.encode(_failure(error)), fired
+            )
             return Evaluated(effects, encode_effects(effects), error)
         finally:
             self._end(transaction)
@@ -279,7 +283,7 @@ class Runner:
 
     def _evaluate(
         self, transaction: Transaction, command: Any, timer: Timer | None, version: int
-    ) -> Effects:
+    ) -> CommandEffects:
         check = transaction.access.check
         check()
         if timer is not None:
@@ -291,13 +295,13 @@ class Runner:
         if handler.method.retired <= version:
             text = f"{handler.method.name} was retired in version {handler.method.retired}"
             refusal = Rejected(f"the command {text}; update the caller")
-            return Effects(Status.REJECTED, self._encode_result(refusal))
+            return CommandEffects(CommandStatus.REJECTED, self._encode_result(refusal))
         try:
             result = handler.run(self._machine, command)
         except Rejected as rejection:
             if isinstance(rejection, TimeLimitExceeded):
                 raise
-            return Effects(Status.REJECTED, self._encode_result(detach(rejection)))
+            return CommandEffects(CommandStatus.REJECTED, self._encode_result(detach(rejection)))
         except Exception as error:
             add_remedy(error)
             check()  # The command may have replaced the budget's error with its own.
@@ -309,7 +313,9 @@ class Runner:
             raise CodecError("the command returned a Rejected; raise it instead")
         elif type(result) is str or not is_own_cell(result):
             result = self._encode_result(copy_value(result))
-        return Effects(Status.SUCCEEDED, result, transaction.changes(), transaction.events)
+        return CommandEffects(
+            CommandStatus.SUCCEEDED, result, transaction.changes(), transaction.events
+        )
 
     def _encode_result(self, result: Any) -> bytes:
         if not (encoded := self.results.encode(result)):
@@ -342,7 +348,7 @@ class Runner:
         check()
         raise refusal
 
-    def apply(self, effects: Effects) -> None:
+    def apply(self, effects: CommandEffects) -> None:
         """Advance the applied state by the effects of a committed command."""
         if self._staged is not None and effects.changes:
             raise InternalError("a command changed rows between the parts of a migration")
@@ -363,7 +369,7 @@ class Runner:
         if not isinstance(effects.result, bytes):
             return effects.result
         result = self.results.decode(effects.result)
-        if effects.status is Status.REJECTED:
+        if effects.status is CommandStatus.REJECTED:
             raise result
         return result
 
@@ -394,7 +400,7 @@ class Runner:
 
         It advances the draft. If a hook raises, so does this, and the draft must be dropped.
         """
-        effects = Effects(Status.SUCCEEDED, None)
+        effects = CommandEffects(CommandStatus.SUCCEEDED, None)
 
         def run(
             hook: Callable[[], None], in_force: int, record: Change, workspace: Workspace

@@ -49,7 +49,7 @@ from mosaik.machines.machine.views.mappings import (
     TableView,
 )
 from mosaik.machines.machine.views.sets import SetView
-from mosaik.machines.machine.views.view import View, elements_of
+from mosaik.machines.machine.views.view import ContainerView, elements_of
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.values.classes import remember
 from mosaik.machines.values.sets import StableSet
@@ -57,7 +57,7 @@ from mosaik.machines.values.stream import pack
 from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import annotations_within, class_in
 
-_VIEWS: Final[dict[Any, type[View]]] = {
+_VIEWS: Final[dict[Any, type[ContainerView]]] = {
     dict: DictView,
     OrderedDict: OrderedDictView,
     defaultdict: DefaultDictView,
@@ -181,7 +181,7 @@ class Transaction:
             raise changed_by_query(f"assigned {attribute.where}")
         if name in self._loaded and value is not self._values[name]:
             del self._loaded[name]
-        is_kept = isinstance(value, View) and attribute.has_rows(value.__class__)
+        is_kept = isinstance(value, ContainerView) and attribute.has_rows(value.__class__)
         self._values[name] = value if is_kept else attribute.stored(value)
         if self._values[name] is not value and type(value) in (set, dict):
             self._copied[name] = value, value.copy()
@@ -235,9 +235,9 @@ class Transaction:
         changes: list[Change] = []
         for name, value in self._values.items():
             attribute = self._workspace.attributes[name]
-            is_loaded = isinstance(value, View) or name in self._loaded
+            is_loaded = isinstance(value, ContainerView) or name in self._loaded
             view = value if is_loaded else self._split(attribute, value)
-            if not isinstance(view, View):
+            if not isinstance(view, ContainerView):
                 changes += self._save_value(name, attribute, value)
                 continue
             access.claim(id(value), (str, attribute.where))
@@ -267,7 +267,7 @@ class Transaction:
             if (
                 is_due
                 and name not in self._workspace.absent_names
-                and isinstance(view := self.get(name), View)
+                and isinstance(view := self.get(name), ContainerView)
             ):
                 changes += self._define(name, elements_of(view))
         return changes + intern_headers(self.access.rows, self.access.headers)
@@ -277,7 +277,7 @@ class Transaction:
         attribute = self._workspace.attributes[name]
         if _is_large(attribute.default):
             return []
-        if isinstance(value := self.get(name), View):
+        if isinstance(value := self.get(name), ContainerView):
             changes = self._define(name, elements_of(value))
         else:
             changes = [(DEFINE, name, VALUE, self.access.encode(value, attribute.where))]
@@ -314,7 +314,7 @@ class Transaction:
         is_kept = _is_large(default) and name in self.access.rows.heads
         if default.__class__ in _VIEWS and len(default) == elements.rows.count and not is_kept:
             view = self._split(attribute, attribute.initial())
-            if isinstance(view, View) and pack(changes) == pack(
+            if isinstance(view, ContainerView) and pack(changes) == pack(
                 self._define(name, elements_of(view))
             ):
                 return self._drop(name)

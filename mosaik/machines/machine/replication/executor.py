@@ -11,7 +11,7 @@ from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import ReplicaExecutor
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.machine.declarations.methods import name_in
-from mosaik.machines.machine.evaluation.effects import Status, decode_effects
+from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_effects
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.machines.protocol.context import ApplyContext
@@ -20,7 +20,7 @@ from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.session_header import split_effects
 
-#: How the metrics name each `Status`.
+#: How the metrics name each `CommandStatus`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected")
 
 
@@ -89,7 +89,7 @@ class EffectsExecutor(ReplicaExecutor):
             effects = decode_effects(self._effects[at] or self._refuse_missing(index))
             result: Any = effects.result
             self._outcomes[at] = name_in(command), _OUTCOMES[effects.status]
-            if effects.status is Status.TOO_NEW:
+            if effects.status is CommandStatus.TOO_NEW:
                 return results or [VersionNotInForce(result.decode())]
             self._runner.apply(effects)
             if type(result) is bytes:

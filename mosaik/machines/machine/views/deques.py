@@ -8,12 +8,12 @@ from itertools import islice
 from typing import Any, Final
 
 from mosaik.machines.machine.views.elements import VALUES
-from mosaik.machines.machine.views.view import View, on_copy, real, reflected
+from mosaik.machines.machine.views.view import ContainerView, on_copy, real, reflected
 
 _MUTATED: Final = "deque mutated during iteration"
 
 
-class DequeView(View, MutableSequence[Any]):
+class DequeView(ContainerView, MutableSequence[Any]):
     """Stands for a `deque`."""
 
     __slots__ = ("_elements",)

@@ -16,7 +16,13 @@ from mosaik.errors import ConfigError
 from mosaik.machines.machine.cells import is_own_cell
 from mosaik.machines.machine.rows.collection import Cell, join_key
 from mosaik.machines.machine.views.elements import ITEMS, KEYS, VALUES
-from mosaik.machines.machine.views.view import View, calling_frame, on_copy, real, reflected
+from mosaik.machines.machine.views.view import (
+    ContainerView,
+    calling_frame,
+    on_copy,
+    real,
+    reflected,
+)
 from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
 from mosaik.machines.values.table import Table
 
@@ -58,7 +64,7 @@ class _Items(_Column, ItemsView[Any, Any]):
         return bool(value is item[1] or value == item[1])
 
 
-class _MappingView(View, MutableMapping[Any, Any]):
+class _MappingView(ContainerView, MutableMapping[Any, Any]):
     __slots__ = ()
     _on_resize: ClassVar[str] = ""
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from mosaik.machines.machine.views.elements import KEYS
-from mosaik.machines.machine.views.view import View, on_copy, real, reflected
+from mosaik.machines.machine.views.view import ContainerView, on_copy, real, reflected
 
 
 def _is_set(value: object) -> bool:
@@ -25,7 +25,7 @@ def _in_place(update: Callable[[Any, Any], None]) -> Any:
     return method
 
 
-class SetView(View):
+class SetView(ContainerView):
     """Stands for a `set`. Comparing or intersecting it with a small set reads only that set's rows."""
 
     __slots__ = ("_elements",)

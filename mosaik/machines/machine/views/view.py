@@ -21,7 +21,9 @@ from mosaik.machines.protocol.calls import text_of
 from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
 
 #: How code in C complains of a view. `json` names its `__class__`, and others its type.
-_COMPLAINT: Final = re.compile(r"(Dict|Counter|Set|Deque)View\b|([dD]ict|Counter) is not JSON")
+_COMPLAINT: Final = re.compile(
+    r"(Dict|Counter|Set|Deque)ContainerView\b|([dD]ict|Counter) is not JSON"
+)
 #: The function for the bytecode instruction of each augmented assignment.
 _AUGMENTED: Final[dict[bytes, Callable[[Any, Any], Any]]] = {
     bytes([each.opcode, each.arg or 0]): getattr(operator, name)
@@ -39,7 +41,7 @@ def add_remedy(error: Exception) -> None:
 
 def real(value: Any) -> Any:
     """Return a shallow copy of a view as its real container, and any other value as it is."""
-    return value.copy() if isinstance(value, View) else value
+    return value.copy() if isinstance(value, ContainerView) else value
 
 
 def on_copy(operation: Callable[[Any, Any], Any]) -> Any:
@@ -74,7 +76,7 @@ def calling_frame() -> FrameType:
     return sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
 
 
-class View:
+class ContainerView:
     """A container whose elements are rows. It `is_indexed` if a key does not determine its place."""
 
     __slots__ = ()
@@ -130,6 +132,6 @@ class View:
         elements.put(place_of(key), elements.access.encode(key, f"{elements.where}[key]"), value)
 
 
-def elements_of(view: View) -> Elements:
+def elements_of(view: ContainerView) -> Elements:
     """Return a view's rows. As an attribute, the name would hide `Counter.elements`."""
     return view._elements  # pyright: ignore[reportPrivateUsage]

@@ -13,7 +13,7 @@ from mosaik import Rejected
 from mosaik.errors import CodecError, CommandFailed, ConfigError, TimeLimitExceeded
 from mosaik.machines.machine import cells
 from mosaik.machines.machine.declarations.schedule import FireTimer
-from mosaik.machines.machine.evaluation.effects import Status
+from mosaik.machines.machine.evaluation.effects import CommandStatus
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
@@ -34,7 +34,7 @@ def filled() -> Replicas:
 
 def failure(replicas: Replicas, done: Evaluated) -> Any:
     assert (done.effects.status, done.effects.changes, done.effects.events) == (
-        Status.FAILED,
+        CommandStatus.FAILED,
         [],
         [],
     )
@@ -103,7 +103,7 @@ def hidden_time_limit_fails_the_command() -> None:
 def failed_timer_is_removed() -> None:
     replicas = filled()
     replicas.changes(lambda it: it.schedule(Scripted.write(), after=1, key="a"))
-    assert replicas.run("1 / 0", FireTimer("a"), at=1000).effects.status is Status.FAILED
+    assert replicas.run("1 / 0", FireTimer("a"), at=1000).effects.status is CommandStatus.FAILED
     assert replicas.runner.next_timer() is replicas.draft.timer("a") is None
 
 

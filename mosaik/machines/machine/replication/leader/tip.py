@@ -12,7 +12,7 @@ from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
-from mosaik.machines.machine.evaluation.effects import Effects, Status, encode_effects
+from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.protocol.calls import text_of
 from mosaik.machines.protocol.state_machine import ApplyContext
@@ -130,7 +130,7 @@ class Tip(Executor):
             effects, logged, _ = isolated(self._run, command, context, next(numbers, None))
             self._effects[context.cursor.index] = logged
             self._size += len(logged)
-            if effects.status is Status.TOO_NEW:
+            if effects.status is CommandStatus.TOO_NEW:
                 return results or [VersionNotInForce("")]
             if encoded is not None and type(effects.result) is bytes:
                 encoded[len(results)] = effects.result
@@ -146,9 +146,9 @@ class Tip(Executor):
             command = self._decode(payload)
         except CodecError as error:  # A validator may have changed its mind since the submission.
             failure = CommandFailed(f"CodecError: {text_of(error)}")
-            return _without_changes(Status.FAILED, self._sessions.codec.encode(failure))
+            return _without_changes(CommandStatus.FAILED, self._sessions.codec.encode(failure))
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
-            return _without_changes(Status.TOO_NEW, str(refusal).encode())
+            return _without_changes(CommandStatus.TOO_NEW, str(refusal).encode())
         identity = self._identity(command, number)
         if identity in self._slow:
             self._budget.exhaust()
@@ -157,7 +157,7 @@ class Tip(Executor):
         has_stalled = time.perf_counter() - started > self._election_timeout / 2
         if identity is not None and (has_stalled or self._budget.is_exhausted):
             self._remember_slow(identity)
-        if evaluated.effects.status is Status.FAILED and evaluated.error is not None:
+        if evaluated.effects.status is CommandStatus.FAILED and evaluated.error is not None:
             self._on_failed(context.cursor.index, command, evaluated.error)
         return evaluated
 
@@ -174,6 +174,6 @@ class Tip(Executor):
             del self._slow[next(iter(self._slow))]
 
 
-def _without_changes(status: Status, result: bytes) -> Evaluated:
-    effects = Effects(status, result)
+def _without_changes(status: CommandStatus, result: bytes) -> Evaluated:
+    effects = CommandEffects(status, result)
     return Evaluated(effects, encode_effects(effects), None)
