@@ -29,9 +29,9 @@ async def test_migration_is_discarded_if_a_member_is_rolled_back_meanwhile(nodes
     group, last = nodes[0].group, nodes[2]
     if (leader := (await nodes.by_role())[0]) is not nodes[0]:
         await leader.group.transfer_leadership(nodes[0].peer)
-    leader = group._running.host.leader
-    assert isinstance(leader, MachineLeader)
-    evaluator, held = leader.evaluator, asyncio.Queue[Callable[[], None]]()
+    work = group._running.host.leader
+    assert isinstance(work, MachineLeader)
+    evaluator, held = work.evaluator, asyncio.Queue[Callable[[], None]]()
     spawn, evaluator._spawn = evaluator._spawn, held.put_nowait
     await last.restart(New())
     migrate = await held.get()

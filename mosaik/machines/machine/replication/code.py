@@ -33,7 +33,7 @@ class RowsCode(MachineCode):
     def _has_schema(self, version: int) -> bool:
         return True  # An empty one means that this code has retired all commands of the version.
 
-    def _describe_misfit(self, record: MachineRecord) -> str | None:
+    def _describe_misfit(self, record: MachineRecord) -> str:
         return self._runner.definition.state.describe_misfit(self._name, record)
 
     def enforce(self, record: MachineRecord) -> None:

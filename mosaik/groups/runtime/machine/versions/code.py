@@ -106,9 +106,9 @@ class MachineCode:
     def _has_schema(self, version: int) -> bool:
         return bool(self.schemas[version - 1])
 
-    def _describe_misfit(self, record: MachineRecord) -> str | None:
+    def _describe_misfit(self, record: MachineRecord) -> str:
         """Return how the state of a record differs from this code's, besides its types and defaults."""
-        return None
+        return ""
 
     def _compare(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         schema = self.schemas[record.version - 1]
