@@ -16,7 +16,7 @@ import pytest
 
 from mosaik.errors import InvalidTicket, SnapshotUnavailable
 from mosaik.groups.runtime import lifecycle
-from mosaik.groups.runtime.snapshots import manager
+from mosaik.groups.runtime.snapshots import restore
 from mosaik.storage.backends.sql.sqlite import SqliteEngine
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.tickets.validator import validate_ticket
@@ -41,7 +41,7 @@ OUTAGE = SnapshotUnavailable("503 Slow Down")
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manager, "_READ_PAUSES", (0.01, 0.01))
+    monkeypatch.setattr(restore, "_READ_PAUSES", (0.01, 0.01))
     monkeypatch.setattr(lifecycle, "_MAX_BACKOFF", 0.01)
 
 

@@ -30,6 +30,8 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 #: `_HELD_INTERVALS` intervals between snapshots take more.
 MIN_HELD_BYTES: Final = 64 * 1024 * 1024
 _HELD_INTERVALS: Final = 4
+#: Seconds to wait for the log to record a snapshot.
+RECORD_TIMEOUT: Final = 30.0
 #: The empty state before the first entry. It has no file.
 _START: Final = SnapshotRef(LogId(), "", 0, b"")
 
@@ -55,6 +57,7 @@ class Inventory:
         valid: The snapshots from which the log continues and that are not known to be corrupt,
             oldest first.
         has_garbage: True if `delete_unused` may find something to delete.
+        log_changed: Set when the log records another snapshot or is pruned. The waiter clears it.
     """
 
     def __init__(
@@ -75,6 +78,7 @@ class Inventory:
         self.history_start = 0
         self.valid: list[SnapshotRef] = []
         self.has_garbage = False
+        self.log_changed: Final = asyncio.Event()
         self._pending: list[SnapshotRef] = []
         self._pinned: list[SnapshotRef] = []
         self._clusters = clusters if clusters is not None else set[bytes]()
@@ -106,6 +110,16 @@ class Inventory:
         while self._marks and self._marks[0][0] <= pruned_index:
             self._marks.popleft()
         self.has_garbage = True
+        self.log_changed.set()
+
+    async def wait_for_log(self, condition: Callable[[], bool]) -> bool:
+        """Wait for a condition on the log's durable state. Return False after `RECORD_TIMEOUT`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RECORD_TIMEOUT):
+                while not condition():
+                    self.log_changed.clear()
+                    await self.log_changed.wait()
+        return condition()
 
     def _may_be_recorded(self, snapshot: SnapshotRef) -> bool:
         recorded = self.recorded

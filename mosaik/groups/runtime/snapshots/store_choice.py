@@ -4,10 +4,11 @@ import logging
 import weakref
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from mosaik.storage.url import is_memory_url
@@ -23,6 +24,14 @@ NO_STORE: Final = (
 #: The snapshots of the in-memory log stores that the application owns, by the store's ``id()``.
 #: Such a store may be joined again after its group was closed.
 _companions: Final[dict[int, MemorySnapshotStore]] = {}
+
+
+def why_no_snapshots(machine: StateMachine[Any, Any, Any]) -> str:
+    """Return the reason and the remedy for a group that lacks either a store or the machine's support."""
+    if machine.supports_snapshots:
+        return NO_STORE
+    name = type(machine).__name__
+    return f"{name} does not support snapshots; define both snapshot() and restore()"
 
 
 def choose_store(

@@ -76,7 +76,7 @@ class SnapshotTransfers:
         self._completed, self._ended_at = 0, -math.inf
         #: The lost snapshot for which a replacement is being searched.
         self._lost: SnapshotRef | None = None
-        manager.fetch_from_peer = self._replace
+        manager.restorer.fetch_from_peer = self._replace
 
     @property
     def outdated_downloads(self) -> int:
@@ -193,7 +193,7 @@ class SnapshotTransfers:
             self._task.cancel()
 
     async def _replace(self, lost: SnapshotRef) -> bool:
-        """Download a replacement for the recorded snapshot; see `SnapshotManager.fetch_from_peer`.
+        """Download a replacement for the recorded snapshot; see `Restorer.fetch_from_peer`.
 
         Give up at once if there is no other member, and otherwise after `SEARCH_TIMEOUT` in which no
         download has come further than the earlier ones.

@@ -140,7 +140,7 @@ async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) ->
         return True
 
     async with running(tmp_path, online=False) as group:
-        group._running.snapshots.fetch_from_peer = fetch
+        group._running.snapshots.restorer.fetch_from_peer = fetch
         await group.when().online()
         assert await group.query(VALUE) == 15
         await until(lambda: [each.read_bytes() for each in files(tmp_path)] == [data])
