@@ -18,6 +18,7 @@ from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_rotation import finish_key_rotation
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
+from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -68,7 +69,7 @@ class Group(Generic[C, Q, R]):
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
         self._open = True
-        running.handles += 1
+        running.handles.open += 1
 
     @property
     def id(self) -> Digest:
@@ -601,7 +602,7 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         await leave(self._running, end_cluster=end_cluster)
         self._open = False
-        self._running.handles -= 1
+        self._running.handles.open -= 1
 
     async def close(self) -> None:
         """Close this handle. Closing the last handle stops the group on this node.
@@ -623,13 +624,13 @@ class Group(Generic[C, Q, R]):
             return  # In a forked child, the replica still belongs to the parent.
         require_loop(self._loop, self)
         if not self._open:
-            if self._running.handles == 0:
+            if self._running.handles.open == 0:
                 await self._running.wait_ended()
             return
         self._open = False
-        self._running.handles -= 1
-        if self._running.handles == 0:
-            await self._running.close()
+        self._running.handles.open -= 1
+        if self._running.handles.open == 0:
+            await closing.close(self._running)
 
     async def __aenter__(self) -> Self:
         return self
@@ -648,7 +649,8 @@ class Group(Generic[C, Q, R]):
     def __del__(self) -> None:
         if getattr(self, "_open", False) and self._pid == os.getpid():
             has_ended = self._running.has_ended
-            self._running.handle_dropped()  # Before warning, because a warning filter may raise.
+            # Before warning, because a warning filter may raise.
+            closing.on_handle_dropped(self._running)
             if not has_ended:
                 warnings.warn(
                     f"{self!r} was never closed", ResourceWarning, stacklevel=2, source=self

@@ -23,6 +23,7 @@ from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_uses import KeyUse
+from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
@@ -122,7 +123,7 @@ class Groups:
         policy = (policy or configured).with_default_url(configured.url)
         running = self._active.get(config.group_id)
         if running is not None:
-            running.release_dropped()
+            closing.close_if_dropped(running)
         if running is None or running.has_ended or running.closing:
             _require_unused(machine, running)
             _require_bootstrap_expect(self._node, config.consensus)
@@ -189,7 +190,7 @@ class Groups:
         self._closed = True
         self._acceptor.close()
         await self._spreader.close()
-        await asyncio.gather(*(running.close() for running in list(self._active.values())))
+        await asyncio.gather(*(closing.close(running) for running in list(self._active.values())))
         await self._acceptor.wait_closed()
         await self._clients.close()
 

@@ -42,7 +42,7 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 async def close(groups: list[CounterGroup]) -> None:
     """Close groups without handing over their leadership, which could take an election timeout."""
     for each in groups:
-        each._running._request_stop()
+        each._running.request_stop()
     await asyncio.gather(*(each.close() for each in groups))
 
 

@@ -12,6 +12,7 @@ from mosaik._util.validation import did_you_mean
 from mosaik.consensus import LAST_VOTER, ChangeSettings, Done, Leave, Refused, TransferLeadership
 from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, VersionNotInForce
 from mosaik.groups.config import SETTINGS, ConsensusConfig
+from mosaik.groups.runtime.closing import drain_requests
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.membership import Configuration
 
@@ -32,7 +33,7 @@ def current_configuration(running: RunningGroup) -> Configuration:
 
 async def leave(running: RunningGroup, *, end_cluster: bool) -> None:
     """Remove this replica from the group permanently and delete its log."""
-    await running.drain_requests()
+    await drain_requests(running)
     await _request_change(running, lambda token: Leave(token, None, end_cluster), "leave")
     await running.delete()
 

@@ -30,7 +30,6 @@ import contextlib
 import logging
 import os
 import random
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -39,7 +38,7 @@ from msgspec.structs import replace
 
 from mosaik._system.shortage import may_be_shortage
 from mosaik._util.pacing import Backoff
-from mosaik.consensus import Consensus, Leave, TransferLeadership, View
+from mosaik.consensus import Consensus, View
 from mosaik.errors import (
     ApplyError,
     ConfigError,
@@ -63,6 +62,7 @@ from mosaik.groups.runtime import old_log
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.earlier_cluster import search_database, search_snapshots
 from mosaik.groups.runtime.file_watch import FileWatch
+from mosaik.groups.runtime.handle_count import HandleCount
 from mosaik.groups.runtime.log.open import OpenedLog, open_corrupt_log, open_log
 from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
@@ -85,7 +85,6 @@ from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.hard_state import LogId
-from mosaik.primitives.membership import Role
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.transient import is_transient
@@ -103,8 +102,6 @@ _MIN_BACKOFF: Final = 0.2
 _MAX_BACKOFF: Final = 10.0
 #: Seconds between checks that the store still belongs to this node and has its files.
 _OWNERSHIP_CHECK_INTERVAL: Final = 1.0
-#: Heartbeat intervals that a closing voter waits for a promotion. A replacement takes about five.
-_PROMOTION_HEARTBEATS: Final = 12
 #: Errors that reopening the store would only repeat.
 _PERMANENT_ERRORS: Final = (StorageMismatch, InvalidBatch)
 #: Errors that do not question the stored data. At the start they suggest a wrong configuration, but
@@ -139,11 +136,7 @@ class RunningGroup:
         self.policy = policy
         #: The snapshots, once the log has been opened. None if the node has no snapshot store.
         self._archive: SnapshotArchive | None = None
-        self.handles = 0
-        #: One item per handle that was garbage collected but is still counted. Any thread may append.
-        self._dropped: deque[None] = deque()
-        #: Closes the group after its last handle was dropped. The event loop holds tasks only weakly.
-        self._closer: asyncio.Task[None] | None = None
+        self.handles: Final = HandleCount()
         self.state = GroupState()
         self._loop = asyncio.get_running_loop()
         self._on_ended = on_ended
@@ -155,9 +148,10 @@ class RunningGroup:
         self.has_ended = False
         """True once the group has ended or is about to."""
         self.closing = False
-        """True once the last handle is being closed. A join now starts a new run."""
+        """True once the last handle is being closed. A join now starts a new `RunningGroup`."""
         self._delete_log = self._log_deleted = False
-        self._volatile = True
+        self.is_volatile = True
+        """False if the log that was opened last survives the process."""
         self._served = False
         #: The corruption that could not be repaired, and the indices that were.
         self._corruption: CorruptEntry | None = None
@@ -168,7 +162,8 @@ class RunningGroup:
         """The log, or None while it is not open."""
         #: The log that was opened last. Once closed, it still tells what the replica has acknowledged.
         self._last_log: GroupLog[Any] | None = None
-        self._stop = asyncio.Event()
+        self.stopping: Final = asyncio.Event()
+        """Set once the group must stop. Long waits end early on it."""
         #: Interrupts `_serve_once`: with a store error to reopen, with None to stop, or by raising
         #: the error that ends the group.
         self._interrupt: asyncio.Future[StorageError | None] = self._loop.create_future()
@@ -262,7 +257,7 @@ class RunningGroup:
 
     async def _serve(self) -> None:
         failures, backoff = 0, Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
-        while not self._stop.is_set():
+        while not self.stopping.is_set():
             started_at = self._loop.time()
             try:
                 await self._serve_once()
@@ -296,7 +291,7 @@ class RunningGroup:
         activity.counters.store_failures += 1
         activity.record("store_failed", f"the store failed ({count})", logging.ERROR, detail=detail)
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._stop.wait(), seconds)
+            await asyncio.wait_for(self.stopping.wait(), seconds)
 
     async def _try_repair(self, index: int) -> bool:
         """Try to prune a corrupt entry, or repair it from the peers. Return True on success."""
@@ -308,7 +303,7 @@ class RunningGroup:
             if await discard_covered(str(self.config), index, open_store):
                 return True
         fetcher = self._repair_fetcher
-        if not await repair(str(self.config), index, open_store, fetcher, self._stop):
+        if not await repair(str(self.config), index, open_store, fetcher, self.stopping):
             return False
         self._repaired.add(index)
         return True
@@ -330,7 +325,7 @@ class RunningGroup:
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
             recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
             await self._resume_machine(opened)
-            self._volatile = opened.volatile
+            self.is_volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             rng = random.Random(os.urandom(32))  # noqa: S311 - only for timer jitter
             core = Consensus(parameters, recovered, rng, self._loop.time())
@@ -338,7 +333,7 @@ class RunningGroup:
                 _require_not_durable_member(core)
             elif not (self._served or core.view.cluster_id):
                 await self._search_earlier_cluster(opened)
-            if self._stop.is_set():
+            if self.stopping.is_set():
                 return
             self._interrupt = self._loop.create_future()
             self.snapshots.attach(self._open_archive(opened), opened)
@@ -403,12 +398,12 @@ class RunningGroup:
         if (last := self._unverified) is None:
             return
         archive = self._open_archive(opened)
-        found = await find_resume_point(self.machine, last, opened, archive, self._stop.is_set)
+        found = await find_resume_point(self.machine, last, opened, archive, self.stopping.is_set)
         self._unverified = None
         if isinstance(found, ResumePoint):
             log.info("%s: the state machine resumes after index %d", self.config, last.index)
             self.snapshots.resume_machine(found, opened.recovered.snapshot)
-        elif not self._stop.is_set():
+        elif not self.stopping.is_set():
             message = "%s: rebuilding the state machine, which has applied index %d, because %s"
             log.warning(message, self.config, last.index, found)
 
@@ -490,7 +485,7 @@ class RunningGroup:
         # Fail callers now, not after the store has closed. They would be told to retry meanwhile.
         self.cause = error
         self.has_ended = True
-        self._stop.set()
+        self.stopping.set()
         self._driver.stop(self.terminated)
         if not self._interrupt.done():
             self._interrupt.set_exception(error)
@@ -499,11 +494,12 @@ class RunningGroup:
         """Handle the removal that this replica requested. The caller of ``leave()`` may have timed out."""
         if not self.closing:  # A volatile replica also leaves on every close.
             self._delete_log = True
-            self._request_stop()
+            self.request_stop()
 
-    def _request_stop(self) -> None:
+    def request_stop(self) -> None:
+        """End the group without draining it or handing over its role; see `closing` for that."""
         self.has_ended = True
-        self._stop.set()
+        self.stopping.set()
         if not self._interrupt.done():
             self._interrupt.set_result(None)
 
@@ -551,139 +547,14 @@ class RunningGroup:
         consensus = self.settings
         return consensus.forward_timeout + 4 * consensus.election_timeout
 
-    async def close(self) -> None:
-        """Stop gracefully: drain requests, transfer leadership, end the bonds and close the store."""
-        if not self.closing:  # A second transfer would abort the first.
-            self.closing = True
-            await self._close_gracefully()
-        await self.wait_ended()
-
-    async def _close_gracefully(self) -> None:
-        if self.has_ended:
-            return
-        self.state.draining.set(True)
-        try:
-            await self._await_promotion()
-            await self.drain_requests()
-            await self.files.finish(self._stop)
-            await self._release_role()
-        finally:
-            self._request_stop()
-
-    async def _await_promotion(self) -> None:
-        """Wait, for a limited time, while a learner's promotion needs this voter for its quorum.
-
-        In a rolling replacement, the next voter may be stopped as soon as the previous successor is
-        online, which is a few heartbeats before that successor is promoted. The group would then
-        lose its quorum permanently.
-        """
-        interval = self.settings.heartbeat_interval
-        deadline = self._loop.time() + _PROMOTION_HEARTBEATS * interval
-        while not self.has_ended and self._promotion_needs_this_voter():
-            if self._loop.time() >= deadline:
-                log.warning("%s: closing although the other voters have no quorum", self.config)
-                return
-            await asyncio.sleep(interval / 4)  # No single event covers the log and the bonds.
-
-    def _promotion_needs_this_voter(self) -> bool:
-        view = self.view
-        if view is None:
-            return False
-        configuration = view.configuration
-        voters = [voter.peer for voter in configuration.voters]
-        others = sum(map(self.bonds.contains_peer, voters))
-        # This voter is needed only if there is a quorum with it and none without it.
-        if self.node.peer not in voters or not others or others != len(voters) // 2:
-            return False
-        if configuration.settings is not None and configuration.settings.max_voters < 3:
-            return False  # With at most two voters, no promotion gives the others a quorum.
-        return any(
-            member.role is Role.LEARNER
-            and not (member.observer or (member.volatile and configuration.durable))
-            and self.bonds.contains_peer(member.replica.peer)
-            for member in configuration.members
-        )
-
-    async def drain_requests(self) -> None:
-        """Wait up to ``forward_timeout`` for the pending commands and queries to finish."""
-        view, waiting = self.view, self.requests.unfinished()
-        if view is None or (self.bonds.is_empty and len(view.configuration.voters) != 1):
-            return  # They cannot finish without a quorum.
-        finished = asyncio.Event()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self.settings.forward_timeout):
-                # Awaiting the futures themselves would cancel them at the timeout.
-                for pending in reversed(waiting):
-                    if not pending.done():
-                        finished.clear()
-                        pending.add_done_callback(lambda _: finished.set())
-                        await finished.wait()
-
     async def wait_ended(self) -> None:
         if not self.task.done():
             await asyncio.wait([self.task])
 
-    async def _release_role(self) -> None:
-        view = self.view
-        if view is None or not view.bootstrapped:
-            return
-        others = len(view.configuration.voters) > 1
-        if self._volatile:
-            # A volatile replica loses its log when it closes, so it gives up its membership. A sole
-            # voter needs no bond for that, but may wait for a restarting durable successor.
-            await self._try_change(Leave, alone=view.is_leader and not others)
-        elif view.is_leader and others:
-            await self._try_change(TransferLeadership, alone=False)
-
-    async def _try_change(
-        self, request: Callable[[int], Leave | TransferLeadership], *, alone: bool
-    ) -> None:
-        """Request a change on a best-effort basis. Give up on a timeout or when the last bond ends.
-
-        If the change needs no other member (``alone``), keep waiting even without bonds.
-        """
-        change = self._loop.create_task(self.requests.change(request))
-        waiting: list[asyncio.Task[Any]] = [change]
-        if not alone:
-            waiting.append(self._loop.create_task(self._until_alone()))
-        try:
-            await asyncio.wait(
-                waiting,
-                timeout=2 * self.settings.election_timeout,
-                return_when=asyncio.FIRST_COMPLETED,
-            )
-            if not change.done():
-                log.info("%s: closing without a reply from the other members", self.config)
-        finally:
-            for task in waiting:
-                task.cancel()
-            await asyncio.gather(*waiting, return_exceptions=True)
-
-    async def _until_alone(self) -> None:
-        while not self.bonds.is_empty:
-            await self.bonds.changed()
-
-    def handle_dropped(self) -> None:
-        """Record that a handle was garbage collected without being closed. Safe in any thread."""
-        self._dropped.append(None)
-        with contextlib.suppress(RuntimeError):  # The event loop may be closed.
-            self._loop.call_soon_threadsafe(self.release_dropped)
-
-    def release_dropped(self) -> None:
-        """Subtract the dropped handles. If none is left, close the group in the background."""
-        while self._dropped:
-            self._dropped.pop()
-            self.handles -= 1
-        if self.handles == 0 and not (self.has_ended or self.closing):
-            self.closing = True
-            self._closer = self._loop.create_task(
-                self._close_gracefully(), name="mosaik dropped group"
-            )
-
     async def delete(self) -> None:
         """End the group and delete its log, because this replica has been removed."""
         self._delete_log = True
-        self._request_stop()
+        self.request_stop()
         await self.wait_ended()
         if not self._log_deleted:
             raise StorageUnavailable(

@@ -50,7 +50,7 @@ class Roster:
         return [
             each
             for each in self._newest.values()
-            if not each.has_ended or (each.cause is not None and each.handles)
+            if not each.has_ended or (each.cause is not None and each.handles.open)
         ]
 
     def partial_totals(self) -> tuple[Totals, list[RunningGroup]]:

@@ -29,7 +29,7 @@ async def test_voter_without_turn_votes_but_does_not_campaign(
     with monkeypatch.context() as patch:  # The first campaign needs no turn, so it must fail.
         for each in (chosen, other):
             patch.setattr(each._running._driver, "on_message", drop)
-        leader._running._request_stop()
+        leader._running.request_stop()
         await until(
             lambda: all(each._running._driver._quiescence.is_waiting for each in (chosen, other)),
             20,

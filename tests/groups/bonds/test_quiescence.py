@@ -77,7 +77,7 @@ FAILURES: dict[str, Callable[[World, Member], object]] = {
     "crash": lambda world, leader: leader.node.crash(),
     "partition": lambda world, leader: world.hub.isolate(leader.node.peer),
     "store": lambda world, leader: fail_store(leader),
-    "end": lambda world, leader: leader.group._running._request_stop(),
+    "end": lambda world, leader: leader.group._running.request_stop(),
 }
 
 

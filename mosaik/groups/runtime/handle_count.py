@@ -1,0 +1,29 @@
+"""The count of a running group's handles. `closing` stops the group when none is left."""
+
+import asyncio
+from collections import deque
+
+
+class HandleCount:
+    """The handles of one group. Only `drop` may be called outside the event loop.
+
+    Attributes:
+        open: The handles that are not closed. It includes dropped ones until `subtract_dropped`.
+        closer: The task that closes the group after its last handle was dropped. The event loop holds
+            tasks only weakly.
+    """
+
+    def __init__(self) -> None:
+        self.open = 0
+        self.closer: asyncio.Task[None] | None = None
+        #: One item per dropped handle. Unlike an addition, an append is atomic.
+        self._dropped: deque[None] = deque()
+
+    def drop(self) -> None:
+        """Note a handle that was garbage collected, which can happen in any thread."""
+        self._dropped.append(None)
+
+    def subtract_dropped(self) -> None:
+        while self._dropped:
+            self._dropped.pop()
+            self.open -= 1
