@@ -415,7 +415,8 @@ class VersionNotInForce(GroupError):
     """A command, query or argument is newer than the machine version in force. Nothing was applied.
 
     `Group.upgrade` raises it while some members are not known to run the newer version, if
-    `Machine.migrate` raises, and in safe mode.
+    `Machine.migrate` raises, and in safe mode. A client also gets it for a kind of request that the
+    member's release of mosaik does not know.
     """
 
 

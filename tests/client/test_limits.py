@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import resource
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
 from mosaik import Client, Credential, GroupKey, Network
 from mosaik.client import connection as client_connection
+from mosaik.client.calls import Batch
 from mosaik.client.connection import connect
+from mosaik.client.dispatcher import Dispatcher
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
-from mosaik.errors import CodecError, ConfigError, DialError, LinkClosed, Offline
+from mosaik.errors import CodecError, ConfigError, DialError, LinkClosed, Offline, VersionNotInForce
 from mosaik.groups.clients import connection, lanes
 from mosaik.groups.clients.wire import (
     PROTOCOL,
@@ -38,6 +40,7 @@ from tests.client.member import ALONE, KEY, Member, member
 from tests.waiting import until
 
 ADD = Counter.Increment(1)
+ADD_PAYLOAD = Codec[Any](Counter().command_type).encode(ADD)
 LIMITS = ClientsSection(max_requests=4, max_bytes=1000)
 
 
@@ -80,6 +83,12 @@ ATTACKS = {
     "false confirmation": [HEADER.pack(0, 1 << 40)],
     "large urgent command": [frame(Request(1, Kind.URGENT, [bytes(65)]))],
     "invalid urgent command": [frame(Request(1, Kind.URGENT, [b"\xa3bad"]))],
+    "urgent command after a query": [
+        frame(Request(1, Kind.WEAK_QUERY, [b""]), Request(2, Kind.URGENT, [ADD_PAYLOAD]))
+    ],
+    "query after an urgent command": [
+        frame(Request(1, Kind.URGENT, [ADD_PAYLOAD]), Request(2, Kind.WEAK_QUERY, [ADD_PAYLOAD]))
+    ],
     "too many requests": [frame(*(Request(n, Kind.STRONG_QUERY, [b""]) for n in range(5)))],
     "too many bytes": [frame(*(Request(n, Kind.COMMAND, [bytes(600)]) for n in range(3)))],
     "repeated id": [frame(Request(1, Kind.WEAK_QUERY, [b""]), Request(1, Kind.WEAK_QUERY, [b""]))],
@@ -109,6 +118,30 @@ async def test_hostile_client_is_dropped_and_others_are_served(frames: Sequence[
         assert await close_code(link) == CloseReason.PROTOCOL_VIOLATION
         applied = await asyncio.gather(*(client.execute(ADD) for _ in range(20)))
         assert [each.result for each in applied] == list(range(1, 21))
+
+
+async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    count_sent = Dispatcher._count_sent
+
+    def send_queries_as_new_kind(dispatcher: Dispatcher, batch: Batch, request: Request) -> Request:
+        if request.kind is Kind.STRONG_QUERY:
+            request.kind = cast("Kind", 99)
+        return count_sent(dispatcher, batch, request)
+
+    monkeypatch.setattr(Dispatcher, "_count_sent", send_queries_as_new_kind)
+    async with member(Counter()) as node, node.client(Counter()) as client:
+        await client.execute(ADD)
+        connection = client._dispatcher().connection
+        refusal, applied = await asyncio.gather(
+            client.query(Counter.Value(), timeout=5), client.execute(ADD), return_exceptions=True
+        )
+        assert isinstance(refusal, VersionNotInForce)
+        assert "Upgrade mosaik on all members" in str(refusal)
+        assert not isinstance(applied, BaseException)
+        assert applied.result == 2
+        assert client._dispatcher().connection is connection
 
 
 async def test_error_says_that_the_disk_of_the_member_is_full() -> None:

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.errors import CodecError
+from mosaik.groups.clients.wire import Kind
 from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["encodings"]
@@ -45,7 +46,9 @@ def _trees(of: inspect.Type, within: tuple[type, ...] = ()) -> list[Any]:
         case inspect.DictType():
             return [{key: value for key in _trees(of.key_type) for value in _trees(of.value_type)}]
         case inspect.EnumType():
-            return [each.value for each in of.cls]
+            # A client never sends that kind, so it is no part of the format.
+            unsent = [Kind.UNKNOWN] if of.cls is Kind else []
+            return [each.value for each in of.cls if each not in unsent]
         case inspect.LiteralType():
             return list(of.values)
         case _:
