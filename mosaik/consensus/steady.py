@@ -48,7 +48,7 @@ def _is_healthy(core: Core) -> bool:
     is_trusted = (
         core.is_store_intact and core.applied.entry is None and not core.sync_failure.remedy
     )
-    return is_trusted and not is_threatened and not core.is_fenced
+    return is_trusted and not is_threatened and not core.is_abandoning
 
 
 def _has_requests(core: Core) -> bool:

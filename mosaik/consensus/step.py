@@ -576,7 +576,7 @@ def _conclude(core: Core) -> None:
             reconfigure.on_commit(core)
         if core.reconfigure.removals:
             reconfigure.next_change(core)  # A reply may have completed a barrier without a commit.
-        if core.is_bootstrap_committed or core.is_fenced:
+        if core.is_bootstrap_committed or core.is_abandoning:
             leader.retry_deferred(core)
         read_index.start_queued(core)
         leader.broadcast(core)

@@ -3,7 +3,7 @@
 from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.messages import Message
-from mosaik.etcd.status import Code, Status
+from mosaik.etcd.status import Code, StatusError
 from mosaik.etcd.store import Store
 from mosaik.groups.credential import CREDENTIAL_MARK
 
@@ -12,7 +12,7 @@ async def serve_authenticate(store: Store, call: Call, request: Message) -> Fiel
     """Serve Authenticate. It needs no quorum, because a token is checked whenever it is used."""
     if not (call.client.needs_password or CREDENTIAL_MARK in request.password):
         # Clients that still have a password of an etcd continue without it after this error.
-        raise Status(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
+        raise StatusError(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
     login = store.passwords.log_in(request.name, request.password)
     store.set_login(call.client, login)
     return {"header": store.header(), "token": login.proof.decode()}

@@ -22,7 +22,7 @@ from typing import Final
 from mosaik.etcd.client import Client
 from mosaik.etcd.encoding import Fields, Output
 from mosaik.etcd.messages import Message, Method
-from mosaik.etcd.status import Code, Status, status_of, too_large
+from mosaik.etcd.status import Code, StatusError, status_of, too_large
 from mosaik.groups.clients.admission import Pass
 from mosaik.primitives.access import Caller
 
@@ -67,7 +67,7 @@ class CallBudget:
                 "the most; read a large range in pages, with a limit"
             )
             largest = max(self.calls, key=lambda call: (call.client.is_stranger, call.held))
-            largest.abort(Status(Code.RESOURCE_EXHAUSTED, text))
+            largest.abort(StatusError(Code.RESOURCE_EXHAUSTED, text))
 
 
 class Call(ABC):
@@ -107,7 +107,7 @@ class Call(ABC):
 
     @abstractmethod
     def take(self) -> Message | None:
-        """Return the next request if it has arrived. Raise `Status` if it is invalid."""
+        """Return the next request if it has arrived. Raise `StatusError` if it is invalid."""
 
     @abstractmethod
     def _encode(self, fields: Fields, output: Output) -> Iterator[None]: ...
@@ -124,7 +124,7 @@ class Call(ABC):
     async def _write_joined(self, replies: list[tuple[bytes, bytes]]) -> None: ...
 
     @abstractmethod
-    def _finish(self, status: Status | None) -> None:
+    def _finish(self, status: StatusError | None) -> None:
         """Tell the client that the call has ended; with None, that it has succeeded."""
 
     def start(self, serve: Serve) -> None:
@@ -144,13 +144,13 @@ class Call(ABC):
         else:
             self._end(None)
 
-    def abort(self, status: Status) -> None:
+    def abort(self, status: StatusError) -> None:
         """End the call now. A write that it has submitted may still be applied."""
         if not self._has_ended:
             self._end(status)
             self._task.cancel()
 
-    def _end(self, status: Status | None) -> None:
+    def _end(self, status: StatusError | None) -> None:
         if not self._has_ended:
             self.hold(-self.held)
             self._has_ended = True
@@ -210,9 +210,11 @@ class Call(ABC):
                 while (request := self.take()) is None and not self.is_input_complete:
                     await self.wait()
         except TimeoutError:
-            raise Status(Code.DEADLINE_EXCEEDED, "mosaik: the request was not completed") from None
+            raise StatusError(
+                Code.DEADLINE_EXCEEDED, "mosaik: the request was not completed"
+            ) from None
         if request is None:
-            raise Status(Code.INVALID_ARGUMENT, "mosaik: the call has no complete request")
+            raise StatusError(Code.INVALID_ARGUMENT, "mosaik: the call has no complete request")
         return request
 
     async def send(self, fields: Fields) -> None:

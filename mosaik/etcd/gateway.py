@@ -19,7 +19,7 @@ from mosaik.etcd.client import Client
 from mosaik.etcd.decoding import MAX_VALUES, Malformed, decode_json
 from mosaik.etcd.encoding import Fields, Output, encode_json, to_dict, to_json
 from mosaik.etcd.messages import ETCD_VERSION, HEALTH, METHODS, Message, Method
-from mosaik.etcd.status import Code, Status, from_browser, stopped, too_large, unimplemented
+from mosaik.etcd.status import Code, StatusError, from_browser, stopped, too_large, unimplemented
 
 #: Seconds after which a connection without a request is closed.
 IDLE_TIMEOUT: Final = 300.0
@@ -41,7 +41,7 @@ _VERSIONS: Final = {
     "etcdserver": ETCD_VERSION,
     "etcdcluster": f"{ETCD_VERSION.rpartition('.')[0]}.0",
 }
-_FOREIGN_HOST: Final = Status(
+_FOREIGN_HOST: Final = StatusError(
     Code.PERMISSION_DENIED, "mosaik: use localhost or an IP address as the Host"
 )
 #: It must not be JSON: a client of the v2 API would take that for a key that does not exist.
@@ -87,7 +87,7 @@ class GatewayConnection:
             await self._finish_response()
         except h11.RemoteProtocolError as error:
             if self.h11.our_state is h11.IDLE:
-                self.refuse(Status(Code.INVALID_ARGUMENT, f"mosaik: {error}"))
+                self.refuse(StatusError(Code.INVALID_ARGUMENT, f"mosaik: {error}"))
         finally:
             if self._call is not None:
                 self._call.abort(stopped())
@@ -176,7 +176,7 @@ class GatewayConnection:
             headers += (("Content-Length", str(size)),)
         self.send(h11.Response(status_code=http, reason=http.phrase, headers=list(headers)))
 
-    def refuse(self, status: Status) -> None:
+    def refuse(self, status: StatusError) -> None:
         body = {"error": status.text, "message": status.text, "code": status.code}
         self._respond(status.code.http, to_json(body), _JSON)
 
@@ -225,10 +225,10 @@ class _GatewayCall(Call):
             )
         except Malformed as error:
             code = Code.UNKNOWN if is_stream else Code.INVALID_ARGUMENT  # as in etcd
-            raise Status(code, f"mosaik: {error}") from error
+            raise StatusError(code, f"mosaik: {error}") from error
         if not is_stream and data[end:].strip():
             text = f"mosaik: the request ends after {end} bytes, but more follows; check its braces"
-            raise Status(Code.INVALID_ARGUMENT, text)
+            raise StatusError(Code.INVALID_ARGUMENT, text)
         self._consume(end)
         return request
 
@@ -258,7 +258,7 @@ class _GatewayCall(Call):
             output.add(b'{"result":{%b}}\n' % b",".join(filter(None, pieces)))
             await self._write(output)
 
-    def _finish(self, status: Status | None) -> None:
+    def _finish(self, status: StatusError | None) -> None:
         connection = self._connection
         has_begun = connection.h11.our_state is not h11.SEND_RESPONSE
         if status is None:

@@ -8,13 +8,13 @@ import asyncio
 from contextlib import suppress
 
 from mosaik.etcd.call import Call
-from mosaik.etcd.status import Code, Status
+from mosaik.etcd.status import Code, StatusError
 
 
 async def serve_check(call: Call, is_serving: asyncio.Event, patience: float) -> None:
     """Serve Check. Like any call, it waits ``patience`` seconds for the group to start."""
     if (await call.receive()).service:
-        raise Status(Code.NOT_FOUND, "unknown service")
+        raise StatusError(Code.NOT_FOUND, "unknown service")
     with suppress(TimeoutError):
         async with asyncio.timeout(patience):
             await is_serving.wait()

@@ -15,7 +15,7 @@ from mosaik.etcd.call import Call
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.kv import in_steps, key_of, read
 from mosaik.etcd.messages import Message
-from mosaik.etcd.status import Code, Status, rejection
+from mosaik.etcd.status import Code, StatusError, rejection
 from mosaik.etcd.store import Store
 from mosaik.etcd.watch import Hub, Subscription
 from mosaik.machines.key_value import (
@@ -45,7 +45,7 @@ async def serve_grant(store: Store, call: Call, request: Message) -> Fields:
     """Serve LeaseGrant."""
     ttl = max(request.TTL, _MIN_TTL)
     if ttl > _MAX_TTL:
-        raise Status(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+        raise StatusError(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
     id = (await store.execute(call, Grant(float(ttl), id=request.ID))).result
     return {"header": store.header(), "ID": id, "TTL": ttl}
 
@@ -119,7 +119,7 @@ async def serve_lock(hub: Hub, store: Store, call: Call, request: Message) -> Fi
     try:
         own = (await store.execute(call, enter)).result.results[1].items[0]
     except KeyValueRejected as error:  # etcd's lock service passes on only the text.
-        raise Status(Code.UNKNOWN, rejection(error.reason).text) from error
+        raise StatusError(Code.UNKNOWN, rejection(error.reason).text) from error
     before = Range(
         *prefix_range(prefix),
         limit=1,
@@ -140,7 +140,7 @@ async def serve_lock(hub: Hub, store: Store, call: Call, request: Message) -> Fi
             leaving.cancel()  # The command continues.
         raise
     if current is None or current.create_revision != own.create_revision:
-        raise Status(Code.UNKNOWN, "mutex: session is expired")
+        raise StatusError(Code.UNKNOWN, "mutex: session is expired")
     return {"header": store.header(), "key": key_to_bytes(key)}
 
 

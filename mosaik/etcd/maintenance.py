@@ -9,7 +9,7 @@ from mosaik.etcd.call import Call, log
 from mosaik.etcd.encoding import Fields
 from mosaik.etcd.kv import read
 from mosaik.etcd.messages import Message, pb
-from mosaik.etcd.status import Code, Status
+from mosaik.etcd.status import Code, StatusError
 from mosaik.etcd.store import Store, member_id
 from mosaik.groups.clients.operations import TransferLeader
 from mosaik.machines.key_value import GetRevision, GetUsage, Range
@@ -27,18 +27,20 @@ _CORRUPT: Final = 2
 async def serve_alarm(store: Store, call: Call, request: Message) -> Fields:
     """Serve Alarm. The only alarm is NOSPACE, which lasts as long as the quota is exceeded."""
     if not (0 <= request.action <= pb.AlarmRequest.DEACTIVATE and 0 <= request.alarm <= _CORRUPT):
-        raise Status(Code.INVALID_ARGUMENT, "mosaik: the alarm's action or type is not defined")
+        raise StatusError(
+            Code.INVALID_ARGUMENT, "mosaik: the alarm's action or type is not defined"
+        )
     if request.action != pb.AlarmRequest.GET:
         store.require_operator(call)
         if request.action != pb.AlarmRequest.DEACTIVATE:
             text = "mosaik: alarms cannot be set; NOSPACE lasts while the store exceeds its quota"
-            raise Status(Code.UNIMPLEMENTED, text)
+            raise StatusError(Code.UNIMPLEMENTED, text)
     await store.query(call, GetRevision())
     if request.alarm not in (0, _NOSPACE) or not (await store.read_local(GetUsage())).is_full:
         return {}
     if request.action == pb.AlarmRequest.DEACTIVATE:
         text = "mosaik: NOSPACE ends by itself; delete keys, or raise the store's quota"
-        raise Status(Code.FAILED_PRECONDITION, text)
+        raise StatusError(Code.FAILED_PRECONDITION, text)
     return {"alarms": [{"memberID": store.header()["member_id"], "alarm": "NOSPACE"}]}
 
 
@@ -82,24 +84,24 @@ async def serve_move_leader(store: Store, call: Call, request: Message) -> Field
     store.require_operator(call)
     if not store.allow_admin:
         text = "mosaik: this member refuses administration; set [clients] allow_admin = true there"
-        raise Status(Code.PERMISSION_DENIED, text)
+        raise StatusError(Code.PERMISSION_DENIED, text)
     await store.query(call, GetRevision())  # This member may not have applied a revocation yet.
     store.require_access(call)
     running = store.running
     if running.view is None or running.state.leader.value != running.node.peer:
-        raise Status(Code.FAILED_PRECONDITION, "etcdserver: not leader")
+        raise StatusError(Code.FAILED_PRECONDITION, "etcdserver: not leader")
     voters = {
         member_id(each.replica.peer): PeerId.from_bytes(each.replica.peer)
         for each in running.view.configuration.members
         if each.role is Role.VOTER
     }
     if (target := voters.get(request.targetID)) is None:
-        raise Status(Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+        raise StatusError(Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
     operator = call.caller.name if call.caller else "a local process"
     log.info("%s moves the leadership to %s", operator, target.short)
     call.has_written = True
     try:
         await TransferLeader(target).run(running)
     except GroupError as error:
-        raise Status(Code.UNAVAILABLE, f"mosaik: {error}") from error
+        raise StatusError(Code.UNAVAILABLE, f"mosaik: {error}") from error
     return {}

@@ -16,7 +16,7 @@ from math import inf
 from typing import Final
 
 from mosaik.errors import CodecError, ConfigError, PermissionDenied
-from mosaik.etcd.status import Code, Status, invalid, invalid_token
+from mosaik.etcd.status import Code, StatusError, invalid, invalid_token
 from mosaik.groups.clients.admission import Pass, report_denial
 from mosaik.groups.credential import Credential, claims_codec
 from mosaik.groups.runtime.lifecycle import RunningGroup
@@ -43,7 +43,7 @@ class Passwords:
                 "mosaik: a group that requires tickets, or whose key is from a validator, accepts "
                 "no passwords; use client certificates, with [etcd] client_ca_file"
             )
-            raise Status(Code.FAILED_PRECONDITION, text)
+            raise StatusError(Code.FAILED_PRECONDITION, text)
         try:
             return self._check_password(name, password)
         except PermissionDenied as error:
@@ -69,7 +69,7 @@ class Passwords:
         return login
 
     def login_of(self, token: bytes) -> Pass:
-        """Return the login that a token proves, or raise `Status`. It may have a `refusal`."""
+        """Return the login that a token proves, or raise `StatusError`. It may have a `refusal`."""
         login = self._verify(token)
         if login is None:
             report_denial(self._running, "foreign", "an etcd token is not from this group's key")

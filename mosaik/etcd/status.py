@@ -34,7 +34,7 @@ class Code(IntEnum):
     UNAUTHENTICATED = 16, 401
 
 
-class Status(Exception):
+class StatusError(Exception):
     """The failure of a call."""
 
     def __init__(self, code: Code, text: str) -> None:
@@ -43,37 +43,37 @@ class Status(Exception):
         self.text: Final = text
 
 
-def invalid(text: str) -> Status:
+def invalid(text: str) -> StatusError:
     """Return etcd's error for an invalid request."""
-    return Status(Code.INVALID_ARGUMENT, f"etcdserver: {text}")
+    return StatusError(Code.INVALID_ARGUMENT, f"etcdserver: {text}")
 
 
-def too_large() -> Status:
+def too_large() -> StatusError:
     """Return etcd's error for a request that exceeds a limit in bytes."""
     return invalid("request is too large")
 
 
-def invalid_token() -> Status:
+def invalid_token() -> StatusError:
     """Return etcd's error after which clients log in again, and repeat their call."""
-    return Status(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+    return StatusError(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
 
 
-def no_leader() -> Status:
+def no_leader() -> StatusError:
     """Return etcd's error for a call that requires a leader."""
-    return Status(Code.UNAVAILABLE, "etcdserver: no leader")
+    return StatusError(Code.UNAVAILABLE, "etcdserver: no leader")
 
 
-def stopped() -> Status:
+def stopped() -> StatusError:
     """Return the error for a call whose connection, front or group has ended."""
-    return Status(Code.UNAVAILABLE, "etcdserver: server stopped")
+    return StatusError(Code.UNAVAILABLE, "etcdserver: server stopped")
 
 
-def from_browser() -> Status:
+def from_browser() -> StatusError:
     """Return the error for a request with an Origin header."""
-    return Status(Code.PERMISSION_DENIED, "mosaik: requests from web pages are refused")
+    return StatusError(Code.PERMISSION_DENIED, "mosaik: requests from web pages are refused")
 
 
-def unimplemented(path: bytes) -> Status:
+def unimplemented(path: bytes) -> StatusError:
     """Return the error for a method that the front does not serve."""
     if b".Auth/" in path or b"/auth/" in path:
         remedy = (
@@ -87,7 +87,7 @@ def unimplemented(path: bytes) -> Status:
             "use the `mosaik` command to change the members"
         )
     name = path[:100].decode(errors="replace")
-    return Status(Code.UNIMPLEMENTED, f"mosaik does not serve {name}. {remedy}")
+    return StatusError(Code.UNIMPLEMENTED, f"mosaik does not serve {name}. {remedy}")
 
 
 _REJECTIONS: Final = {
@@ -104,33 +104,33 @@ _REJECTIONS: Final = {
 }
 
 
-def rejection(reason: str) -> Status:
+def rejection(reason: str) -> StatusError:
     """Return etcd's error for the reason of a `KeyValueRejected`."""
     code, text = _REJECTIONS[reason]
-    return Status(code, f"etcdserver: {text}")
+    return StatusError(code, f"etcdserver: {text}")
 
 
-def status_of(error: Exception) -> Status:
+def status_of(error: Exception) -> StatusError:
     """Translate an exception. One that is not expected is a bug, and becomes INTERNAL."""
     match error:
-        case Status():
+        case StatusError():
             return error
         case KeyValueRejected():
             return rejection(error.reason)
         case errors.PermissionDenied(reason="expired"):
             return invalid_token()
         case errors.PermissionDenied():
-            return Status(Code.PERMISSION_DENIED, "etcdserver: permission denied")
+            return StatusError(Code.PERMISSION_DENIED, "etcdserver: permission denied")
         case errors.FrameTooLarge():
             return too_large()
         case errors.ConfigError() | errors.CodecError() | errors.Rejected():
-            return Status(Code.INVALID_ARGUMENT, f"mosaik: {error}")
+            return StatusError(Code.INVALID_ARGUMENT, f"mosaik: {error}")
         case errors.VersionNotInForce():
-            return Status(Code.FAILED_PRECONDITION, f"mosaik: {error}")
+            return StatusError(Code.FAILED_PRECONDITION, f"mosaik: {error}")
         case errors.GroupTerminated() | OSError():
             return stopped()
         case errors.GroupError():
             # As in etcd, this text says that a write may still be applied.
-            return Status(Code.UNAVAILABLE, "etcdserver: request timed out")
+            return StatusError(Code.UNAVAILABLE, "etcdserver: request timed out")
         case _:
-            return Status(Code.INTERNAL, "mosaik: internal error; see the member's log")
+            return StatusError(Code.INTERNAL, "mosaik: internal error; see the member's log")

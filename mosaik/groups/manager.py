@@ -208,8 +208,8 @@ def _require_bootstrap_expect(node: HostNode, consensus: ConsensusConfig) -> Non
 def _require_unused(machine: StateMachine[Any, Any, Any], previous: RunningGroup | None) -> None:
     """Raise `ConfigError` if another replica in this process uses the machine instance.
 
-    Both replicas would apply their logs to it. ``previous``, the earlier run of the same group, is
-    exempt because it ends before the new run starts.
+    Both replicas would apply their logs to it. ``previous``, the same group's earlier join, is
+    exempt because it ends before the new one starts.
     """
     user = _machines.get(id(machine))
     if user is not None and user is not previous and not user.task.done():

@@ -7,13 +7,13 @@ batches, verifies checksums, checks identities, takes the lock, keeps the waterm
 failed writes. An engine only provides an ordered table with an atomic, synced commit. It stores two
 kinds of opaque value:
 
-- A *segment* is a run of consecutive entries, stored under the key ``(log, index of its first
+- A *segment* is a series of consecutive entries, stored under the key ``(log, index of its first
   entry)``. It has at most `SEGMENT_SIZE` bytes, unless a single entry is larger. Entries are packed
   like this because, in Python, a few large values cost far less than many small ones. The framework
   splits segments when it truncates or prunes, so an engine never looks inside one.
 - A *meta* is one value per log of a few hundred bytes. It is replaced whenever it changes.
 
-An engine may also implement `Fenced`, `ListsFiles` or `SavesCopy`. `mosaik.storage.EnginePlugin` turns it
+An engine may also implement `HasEpoch`, `ListsFiles` or `SavesCopy`. `mosaik.storage.EnginePlugin` turns it
 into a backend.
 """
 
@@ -168,10 +168,10 @@ class Engine(Protocol):
 
 
 @runtime_checkable
-class Fenced(Protocol):
+class HasEpoch(Protocol):
     """The extra members of an `Engine` whose store is remote, so that no local lock protects it.
 
-    The store counts how often it has been opened. That count, the *epoch*, fences off earlier
+    The store counts how often it has been opened. That count, the *epoch*, locks out earlier
     connections. The framework also uses it to detect a server that was rolled back
     (`mosaik.storage.store.rollback`).
     """

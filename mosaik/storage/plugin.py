@@ -254,7 +254,7 @@ class EnginePlugin(Plugin[O]):
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
         """Return the local path of a remote store's watermark, or None to keep no watermark.
 
-        The plugin of a `Fenced` engine overrides this.
+        The plugin of a `HasEpoch` engine overrides this.
         """
         del url, data_dir
         return None

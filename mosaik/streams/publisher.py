@@ -120,7 +120,7 @@ class Publisher(Endpoint):
             self._first_sent_at = time.monotonic()
         items = b"".join([container_header(0x90, 0xDC, count), *self._batch])
         self._batch, self._batch_size = [], 0
-        encoded = wire.FROM_PRODUCER.encode(wire.Batch(self.head, count, items))
+        encoded = wire.FROM_PRODUCER.encode(wire.ItemBatch(self.head, count, items))
         self.ring[self.head] = _Frame(encoded, count, len(items))
         self.head += count
         self.size += len(items)

@@ -62,7 +62,7 @@ class Subscriber(Endpoint):
         self._codec = Codec[list[Any]](GenericAlias(list, (settings.of,)))
         super().__init__(node, settings)
         self.ready: Final = deque[Any]()  # the decoded items that are next
-        self.queue: Final = deque[tuple[_Inlet, wire.Batch | CodecError | None]]()
+        self.queue: Final = deque[tuple[_Inlet, wire.ItemBatch | CodecError | None]]()
         self.built_at: Final = node.loop.time()
         self.arrived: Final = asyncio.Event()  # set when `queue` gains an element, and on closing
         self._inlets: dict[PeerId, _Inlet] = {}
@@ -360,12 +360,12 @@ class _Inlet(Channel):
             self._enqueue(None)
         self.gaps.append(Gap(self.entry.peer, count, is_exact))
 
-    def _enqueue(self, batch: wire.Batch | None) -> None:
+    def _enqueue(self, batch: wire.ItemBatch | None) -> None:
         self._ends_with_gap = batch is None
         self._subscriber.queue.append((self, batch))
         self._subscriber.arrived.set()
 
-    def on_taken(self, batch: wire.Batch) -> None:
+    def on_taken(self, batch: wire.ItemBatch) -> None:
         """Free a batch's room. Credit is granted in quarters of the buffer, to save messages."""
         self.queued_items -= batch.count
         self.queued_size -= len(batch.items)
@@ -373,7 +373,7 @@ class _Inlet(Channel):
         if 4 * items >= self._settings.buffer_items or 4 * size >= self._settings.buffer_bytes:
             self.send_heartbeat()
 
-    def on_undecodable(self, batch: wire.Batch, error: CodecError) -> None:
+    def on_undecodable(self, batch: wire.ItemBatch, error: CodecError) -> None:
         """Close the link. The next one continues after the batch, which counts as a gap."""
         self.skip(batch.count)
         if self.link is None:

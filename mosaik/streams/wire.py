@@ -1,7 +1,7 @@
 """The messages of a channel.
 
 The consumer dials and sends `Subscribe`. The producer answers with `Accept`, or closes the link with the
-reason. Then the producer sends `Batch` and `Progress`, and the consumer sends `Credit`.
+reason. Then the producer sends `ItemBatch` and `Progress`, and the consumer sends `Credit`.
 
 A producer numbers its items from 0. A *position* is the number of the next item. Positions are valid
 within one *incarnation*: a random id that each new producer chooses.
@@ -69,7 +69,7 @@ class Accept(_Message, frozen=True):
     position: _Count
 
 
-class Batch(_Message, frozen=True, tag=0):
+class ItemBatch(_Message, frozen=True, tag=0):
     """Consecutive items, as one MessagePack array. If ``first`` is beyond the position, there is a gap."""
 
     first: _Count
@@ -88,6 +88,6 @@ class Progress(_Message, frozen=True, tag=1):
 SUBSCRIBE: Final = PlainCodec[Subscribe](Subscribe, limit=MAX_ENTRY_SIZE + 1024)
 ACCEPT: Final = PlainCodec[Accept](Accept, limit=512)
 FROM_CONSUMER: Final = PlainCodec[Credit](Credit, limit=64)
-FROM_PRODUCER: Final = PlainCodec[Batch | Progress](
-    Batch | Progress, limit=MAX_ITEM + BATCH_BYTES + 64
+FROM_PRODUCER: Final = PlainCodec[ItemBatch | Progress](
+    ItemBatch | Progress, limit=MAX_ITEM + BATCH_BYTES + 64
 )

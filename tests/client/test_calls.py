@@ -10,7 +10,7 @@ import pytest
 
 from mosaik import Machine, Rejected, command, query
 from mosaik.client import dispatcher
-from mosaik.client.calls import Batch, ClientSession
+from mosaik.client.calls import CallBatch, ClientSession
 from mosaik.config import ClientsSection
 from mosaik.errors import (
     CommandFailed,
@@ -50,12 +50,12 @@ def join_calls_on_a_slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatcher, "_BATCH_TIME", 60)
 
 
-def batch_of(id_: int, calls: int) -> Batch:
+def batch_of(id_: int, calls: int) -> CallBatch:
     futures = [Pending[Any]() for _ in range(calls)]
-    return Batch(id_, Kind.COMMAND, [None] * calls, [b"x"] * calls, futures, 1, 0, 1)
+    return CallBatch(id_, Kind.COMMAND, [None] * calls, [b"x"] * calls, futures, 1, 0, 1)
 
 
-def numbers(session: ClientSession, batch: Batch) -> list[tuple[int, int]]:
+def numbers(session: ClientSession, batch: CallBatch) -> list[tuple[int, int]]:
     headers, commands = zip(*map(unwrap, session.wrap(batch)), strict=True)
     assert list(commands) == batch.payloads
     return [(header.sequence, header.first_unanswered) for header in headers]

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik import Client, Credential, GroupKey, Network
 from mosaik.client import connection as client_connection
-from mosaik.client.calls import Batch
+from mosaik.client.calls import CallBatch
 from mosaik.client.connection import connect
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.config import ClientsSection, Config
@@ -125,7 +125,9 @@ async def test_request_of_a_later_release_fails_alone_and_says_to_upgrade(
 ) -> None:
     count_sent = Dispatcher._count_sent
 
-    def send_queries_as_new_kind(dispatcher: Dispatcher, batch: Batch, request: Request) -> Request:
+    def send_queries_as_new_kind(
+        dispatcher: Dispatcher, batch: CallBatch, request: Request
+    ) -> Request:
         if request.kind is Kind.STRONG_QUERY:
             request.kind = cast("Kind", 99)
         return count_sent(dispatcher, batch, request)

@@ -114,7 +114,9 @@ async def fake_producer(node: Network, links: list[Link], *, reflect: bool = Fal
 
 
 def batch(first: int, *items: object) -> bytes:
-    return wire.FROM_PRODUCER.encode(wire.Batch(first, len(items), msgspec.msgpack.encode(items)))
+    return wire.FROM_PRODUCER.encode(
+        wire.ItemBatch(first, len(items), msgspec.msgpack.encode(items))
+    )
 
 
 async def test_consumer_refuses_a_producer_that_reflects_its_proof(nodes: Nodes) -> None:

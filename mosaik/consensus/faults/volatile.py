@@ -125,7 +125,7 @@ def _can_resume_leadership(core: Core) -> bool:
     return (
         core.is_store_intact
         and core.is_bootstrap_committed
-        and not core.is_fenced
+        and not core.is_abandoning
         and not _has_commands_elsewhere(core)
         and core.is_voter
         and len(core.configuration.voters) == 2

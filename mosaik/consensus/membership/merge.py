@@ -4,9 +4,9 @@ Theory of operation
 -------------------
 With ``bootstrap_expect`` = 1, nodes that cannot reach each other bootstrap separate clusters. When they meet,
 the leaders exchange `ClusterInfo`. A cluster that has never accepted a command can be abandoned: its leader
-appends ``ABANDON`` with the other cluster's id. That entry is also a fence, because no leader appends a
-command after it. Once it is *committed*, no command was or ever will be acknowledged in that cluster. Each
-member then ends its incarnation and joins the other cluster.
+appends ``ABANDON`` with the other cluster's id. The cluster is then *abandoning*: no leader appends a
+command after that entry. Once it is *committed*, no command was or ever will be acknowledged in that
+cluster. Each member then ends its incarnation and joins the other cluster.
 
 If both clusters have committed commands, a merge would lose some. Both continue and report the divergence.
 
@@ -127,7 +127,7 @@ def clusters_with_commands(core: Core) -> dict[bytes, list[bytes]]:
 
 def should_abandon(core: Core, info: ClusterInfo) -> bool:
     """Return True if this cluster has no commands at all, and the other cluster takes precedence."""
-    if core.is_fenced or core.command_status is not CommandStatus.NONE:
+    if core.is_abandoning or core.command_status is not CommandStatus.NONE:
         return False
     return info.commands is CommandStatus.COMMITTED or _loses_tie_break(core, info)
 
@@ -140,7 +140,7 @@ def _loses_tie_break(core: Core, info: ClusterInfo) -> bool:
 def apply_abandon(core: Core) -> None:
     """Leave the cluster once its ``ABANDON`` entry is committed and durable here."""
     index = core.summary.abandon
-    if not core.is_fenced or not core.cluster_id or not _is_committed_and_stable(core, index):
+    if not core.is_abandoning or not core.cluster_id or not _is_committed_and_stable(core, index):
         return
     entry = core.log.entry(index)
     if entry is not None:

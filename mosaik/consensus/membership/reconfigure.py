@@ -71,7 +71,7 @@ def can_change(core: Core) -> bool:
     return (
         core.is_leader
         and core.is_bootstrap_committed
-        and not core.is_fenced
+        and not core.is_abandoning
         and core.transfer.target is None
         and leader.has_committed_in_term(core)
         and _is_configuration_committed(core)
@@ -168,7 +168,7 @@ def on_join_request(core: Core, sender: Replica, request: JoinRequest) -> None:
 
 
 def _accepts_members(core: Core) -> bool:
-    return core.is_bootstrapped and not core.is_fenced
+    return core.is_bootstrapped and not core.is_abandoning
 
 
 def _add_learner(core: Core) -> None:

@@ -545,7 +545,7 @@ def _request_missing_statuses(core: Core) -> None:
 
 def next_position(core: Core, now: float, wall_ms: int) -> Position | None:
     """Return the position of the next entry, or None if `on_submit` would refuse or defer it."""
-    if not core.is_leader or core.is_fenced or core.transfer.target is not None:
+    if not core.is_leader or core.is_abandoning or core.transfer.target is not None:
         return None
     if not (core.is_bootstrap_committed and has_committed_in_term(core)):
         return None
@@ -559,7 +559,7 @@ def on_submit(core: Core, submit: Submit) -> None:
         raise InternalError(f"entries that were evaluated for {submit.position} cannot go there")
     if not core.is_leader:
         core.respond(Refused(submit.token, core.leader_id, "this replica is not the leader"))
-    elif core.is_fenced:
+    elif core.is_abandoning:
         core.respond(Refused(submit.token, None, "the cluster is being abandoned"))
     elif not core.is_bootstrap_committed or _is_term_unconfirmed(core):
         # The wait is short: either the entry commits, or leadership ends and the commands are refused.

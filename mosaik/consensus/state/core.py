@@ -251,7 +251,7 @@ class Core:
         return 0 < self.summary.bootstrapped <= self.commit_index
 
     @property
-    def is_fenced(self) -> bool:
+    def is_abandoning(self) -> bool:
         """Whether the log contains ``ABANDON``, after which only no-ops may be appended."""
         return self.summary.abandon > 0
 

@@ -110,10 +110,10 @@ _TRANSIENT_ERRORS: Final = (StorageUnavailable, StorageLocked)
 
 
 class RunningGroup:
-    """One run of a group on this node, shared by all its handles.
+    """A group on this node, from a join until it ends. All its handles share it.
 
     It builds the parts of the runtime. Callers use those parts, and never the driver. ``after`` is the
-    task of an earlier run, which must end before the store is opened. ``on_poisoned`` reports a
+    task of its predecessor, which must end before the store is opened. ``on_poisoned`` reports a
     poisoned store, which affects all groups that share it.
     """
 
@@ -227,7 +227,7 @@ class RunningGroup:
         try:
             self._unverified = read_last_applied(self.machine)
             if self._unverified is None:
-                # The machine may hold state from an earlier run, or state that the application put there.
+                # The machine may hold state from an earlier join, or state that the application put there.
                 self.host.reset()
             # Announce the group before opening the store, which can be slow. A new peer must not
             # conclude meanwhile that the group does not exist.
@@ -516,7 +516,7 @@ class RunningGroup:
         await self.guard.stop()
         await self.retired_keys.save()
         if self.storage.ends_with_group and not self._log_deleted:
-            await self._delete_snapshots()  # The log is gone, and no later run would delete them.
+            await self._delete_snapshots()  # The log is gone, and no later join would delete them.
         if self._archive is not None and self.policy.store is None:
             with contextlib.suppress(StorageError):
                 await self._archive.store.close()

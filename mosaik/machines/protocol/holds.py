@@ -79,11 +79,11 @@ class _Hold:
 
 @dataclass(slots=True)
 class _Track:
-    """The holds of one scope by position, and the revisions that were spared for them after ``floor``."""
+    """The holds of one scope by position, and the revisions that were spared for them after ``start``."""
 
     holds: dict[int, _Hold] = field(default_factory=dict[int, _Hold])
     revisions: deque[int] = field(default_factory=deque[int])
-    floor: int = 0
+    start: int = 0
 
 
 class Holds(Generic[E]):
@@ -151,7 +151,7 @@ class Holds(Generic[E]):
         if self._batch:
             self._sift()
         track = self._tracks.get(scope.name)
-        if track is None or since < track.floor:
+        if track is None or since < track.start:
             return False
         if (hold := track.holds.get(since)) is not None:
             return hold.low <= scope.low
@@ -187,7 +187,7 @@ class Holds(Generic[E]):
             _, (_, size, tracks) = self._spared.popitem(last=False)
             self._spared_bytes -= size
             for track in tracks:
-                track.floor = max(track.floor, track.revisions.popleft())
+                track.start = max(track.start, track.revisions.popleft())
 
     def _needed(self, batch: list[E]) -> dict[int, list[_Track]]:
         """Return the revisions of a batch that are needed, and by whom."""
@@ -205,7 +205,7 @@ class Holds(Generic[E]):
         for span, is_read, track in sorted(spans, key=lambda each: len(each[0])):
             room -= len(span)
             if room < 0:
-                track.floor = batch[-1].revision
+                track.start = batch[-1].revision
                 continue
             positions, events = sorted(track.holds), (batch[order[at]] for at in span)
             for revision in {it.revision for it in events if _is_needed(it, positions, is_read)}:

@@ -112,14 +112,14 @@ def rebuild(cls: type[Rejected], arguments: Iterable[Any], attributes: dict[str,
     return rejection
 
 
-def lineage(cls: type[Rejected]) -> list[tuple[str, str]]:
+def ancestry(cls: type[Rejected]) -> list[tuple[str, str]]:
     """Return the module and name of a class and of its bases below `Rejected`, nearest first."""
     bases = [each for each in cls.__mro__ if issubclass(each, Rejected) and each is not Rejected]
     return [(each.__module__, each.__qualname__) for each in bases]
 
 
 def find_rejection(names: Sequence[Sequence[str]]) -> type[Rejected]:
-    """Return the first class of a `lineage` that this process has loaded, or `Rejected`.
+    """Return the first class of an `ancestry` that this process has loaded, or `Rejected`.
 
     The module only decides between classes of equal name. So a class may move, and may live in
     `__main__` on one side.

@@ -99,7 +99,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         name: A random name for the sidecar files of a store without a path.
-        epoch: See `Fenced.last_write_epoch`.
+        epoch: See `HasEpoch.last_write_epoch`.
         revision: Counts the batches, so that each changes the record. A database may skip a write,
             and its sync, if no byte changes.
         logs: The records in the first `_INLINE_SLOTS` slots.
@@ -282,7 +282,7 @@ class StorageEngine(CommandSource):
 
 
 class RemoteStorageEngine(StorageEngine):
-    """An `Engine` for a durable `Storage` without a ``path``. Also implements `Fenced`.
+    """An `Engine` for a durable `Storage` without a ``path``. Also implements `HasEpoch`.
 
     No local lock can keep another machine out of such a store.
     """

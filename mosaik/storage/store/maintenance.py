@@ -277,7 +277,7 @@ def _successor(store: EngineStore, group: bytes) -> tuple[bytes, StoreRecord]:
 
     Both stay as they are if this process has the watermark, because it can update the mark itself.
     """
-    if store.header is None and store.fence is not None:
+    if store.header is None and store.remote is not None:
         return successor_store(store.catalog.engine, store.record, group, store.url)
     return store.record.store, store.record
 

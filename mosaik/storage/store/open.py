@@ -30,7 +30,7 @@ from mosaik._system.paths import to_url_path
 from mosaik._system.syncs import sync_directory
 from mosaik.errors import MosaikError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use
-from mosaik.storage.engine import INTERRUPTS, Engine, Fenced, Layout, Probe, SavesCopy
+from mosaik.storage.engine import INTERRUPTS, Engine, HasEpoch, Layout, Probe, SavesCopy
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.file_guard import EnginePlace, FileGuard
 from mosaik.storage.store.fork_safety import close_engine, register_engine
@@ -231,7 +231,7 @@ def open_engine_store(
         inner = wrap(engine, bool(keys)) if wrap else engine
         readable = EncryptedEngine(inner, keys, peer, url) if keys else inner
         watermark: Watermark | None
-        if remote_watermark is not None and isinstance(engine, Fenced):
+        if remote_watermark is not None and isinstance(engine, HasEpoch):
             record, watermark = claim_remote_store(readable, engine, peer, url, remote_watermark)
         else:
             path = sidecars.watermark if sidecars is not None else None

@@ -1,4 +1,4 @@
-"""Detection of a remote store that was rolled back. It applies to every `Fenced` engine.
+"""Detection of a remote store that was rolled back. It applies to every `HasEpoch` engine.
 
 Theory of operation
 -------------------
@@ -7,7 +7,7 @@ notice. A node with a data directory therefore keeps the store's watermark there
 
 That node is not the store's only writer, though. A tool may have reset a log, or the node may have
 run without its data directory, and then the marks are obsolete. The store's
-`Fenced.last_write_epoch` tells these cases apart:
+`HasEpoch.last_write_epoch` tells these cases apart:
 
 - If it equals the watermark's ``write_epoch``, the marks are valid. They are also valid if it
   equals the ``open_epoch``, because the node may have crashed after a write and before recording
@@ -49,7 +49,7 @@ from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik.errors import CorruptEntry, StorageError
 from mosaik.primitives.ids import short
-from mosaik.storage.engine import Engine, Fenced
+from mosaik.storage.engine import Engine, HasEpoch
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.crash_recovery import is_complete
 from mosaik.storage.store.format.metadata import STORE_KEY, StoreRecord, log_record, store_record
@@ -58,17 +58,17 @@ from mosaik.storage.store.ownership import claim
 
 
 def claim_remote_store(
-    engine: Engine, fenced: Fenced, peer: bytes, url: str, path: Path
+    engine: Engine, remote: HasEpoch, peer: bytes, url: str, path: Path
 ) -> tuple[StoreRecord, Watermark]:
-    """Check a remote store for a rollback, then `claim` it. ``fenced`` is the same engine."""
-    _adopt_newest_watermark(engine, fenced, url, path)
-    _compare(engine, fenced, url, path)
+    """Check a remote store for a rollback, then `claim` it. ``remote`` is the same engine."""
+    _adopt_newest_watermark(engine, remote, url, path)
+    _compare(engine, remote, url, path)
     record, watermark = claim(engine, peer, url, path)
     assert watermark is not None
     # Record the current epoch before the first write can happen in it.
     try:
         watermark.write_header(
-            Header(record.store, write_epoch=fenced.last_write_epoch, open_epoch=fenced.epoch)
+            Header(record.store, write_epoch=remote.last_write_epoch, open_epoch=remote.epoch)
         )
     except BaseException:
         watermark.close()
@@ -76,7 +76,7 @@ def claim_remote_store(
     return record, watermark
 
 
-def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path) -> None:
+def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
     """Copy this store's newest watermark to ``path``, if it has another file name.
 
     It is copied and not moved, because a tool may open a copy of the database while the node runs
@@ -100,7 +100,7 @@ def _adopt_newest_watermark(engine: Engine, fenced: Fenced, url: str, path: Path
     )
     if newest_path == path:
         return
-    if newest.write_epoch > fenced.last_write_epoch:
+    if newest.write_epoch > remote.last_write_epoch:
         # A tool may also have written to a copy. The marks at `path` may then be right, so they are
         # kept.
         watermark = Watermark.open(newest_path)
@@ -180,7 +180,7 @@ def _header_of(path: Path) -> Header | None:
     return None
 
 
-def _compare(engine: Engine, fenced: Fenced, url: str, path: Path) -> None:
+def _compare(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
     """Refuse a rolled-back store. Otherwise leave a watermark at ``path`` that `claim` can rely on."""
     blob = engine.meta(STORE_KEY)
     store = store_record.decode(blob, url=url).store if blob is not None else None
@@ -194,11 +194,11 @@ def _compare(engine: Engine, fenced: Fenced, url: str, path: Path) -> None:
                 # has caught up.
                 is_incomplete = not header.clean and not is_complete(engine, watermark, url=url)
                 if (
-                    fenced.last_write_epoch in {header.write_epoch, header.open_epoch}
+                    remote.last_write_epoch in {header.write_epoch, header.open_epoch}
                     and not is_incomplete
                 ):
                     return
-                if fenced.last_write_epoch < header.write_epoch or is_incomplete:
+                if remote.last_write_epoch < header.write_epoch or is_incomplete:
                     raise _refuse_rollback(engine, watermark, path, url)
         # Windows neither deletes nor renames the file while it is open.
         if store in {None, header.store}:

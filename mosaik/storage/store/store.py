@@ -49,7 +49,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, LogIdentity
-from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, Fenced
+from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, HasEpoch
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.file_guard import FileGuard
@@ -101,7 +101,7 @@ class EngineStore:
         self.record = record
         self.catalog: Final = LogCatalog(engine, watermark, url)
         self._engine: Engine | None = engine
-        self.fence: Final = engine if isinstance(engine, Fenced) else None
+        self.remote: Final = engine if isinstance(engine, HasEpoch) else None
         #: See `Adapter.decoders`. Other engines do not read it.
         self.decoders: Final = engine.decoders if isinstance(engine, Adapter) else {}
         self.key: Final = key
@@ -272,7 +272,7 @@ class EngineStore:
     @property
     def is_remote(self) -> bool:
         """True if another process can take the store over unnoticed; see `check`."""
-        return self.fence is not None and self._engine is not None
+        return self.remote is not None and self._engine is not None
 
     @property
     def header(self) -> Header | None:
@@ -307,9 +307,9 @@ class EngineStore:
                 raise self._poisoned_error()
             if self.sync_failure.restore():
                 self._record_outside([*self._slots.values()])
-            if self.fence is not None:
+            if self.remote is not None:
                 try:
-                    self.fence.check()
+                    self.remote.check()
                 except StorageLocked as error:
                     self._mark_poisoned(error)
                     raise
@@ -333,11 +333,11 @@ class EngineStore:
 
     def sibling_logs(self, family: bytes) -> list[SiblingLog]:
         """Return the logs of this family of groups, with commands, in the database's other stores."""
-        if not isinstance(self.fence, HasSiblings):
+        if not isinstance(self.remote, HasSiblings):
             return []
         with self._lock, self.translate_errors():
             self._require_usable()
-            return sibling_logs(self.fence, family, self.keys)
+            return sibling_logs(self.remote, family, self.keys)
 
     def has_log(self, group: bytes) -> bool:
         """Return True if the store holds this group's log."""

@@ -176,7 +176,7 @@ def an_accepted_proposal_is_left_on_a_timeout(patch: pytest.MonkeyPatch) -> None
 @mutant(Property.SAFE_INCARNATION_END, scenario=BOOTSTRAP)
 def a_proposal_is_left_before_abandon_commits(patch: pytest.MonkeyPatch) -> None:
     def apply_abandon(core: Core) -> None:
-        if core.is_fenced and core.cluster_id:
+        if core.is_abandoning and core.cluster_id:
             incarnation.end_incarnation(core, b"")
 
     patch.setattr(merge, "apply_abandon", apply_abandon)
@@ -222,7 +222,7 @@ def a_wiped_store_keeps_its_id_in_raft(patch: pytest.MonkeyPatch) -> None:
 @mutant(Property.ABANDONED_IS_EMPTY, Property.ABANDON_IS_FINAL, scenario=MERGE_UNDER_LOAD)
 def a_command_is_appended_after_abandon(patch: pytest.MonkeyPatch) -> None:
     def submit(core: Core, item: Submit) -> None:
-        if core.is_leader and core.is_fenced:
+        if core.is_leader and core.is_abandoning:
             first = core.append(EntryKind.COMMAND, list(item.payloads))
             core.respond(Accepted(item.token, first, core.term, len(item.payloads)))
         else:
@@ -235,7 +235,7 @@ def a_command_is_appended_after_abandon(patch: pytest.MonkeyPatch) -> None:
 @mutant(Property.ABANDONED_IS_EMPTY, scenario=MERGE_UNDER_LOAD)
 def a_cluster_with_an_uncommitted_command_is_abandoned(patch: pytest.MonkeyPatch) -> None:
     def should_abandon(core: Core, info: ClusterInfo) -> bool:
-        if core.is_fenced or core.command_status is CommandStatus.COMMITTED:
+        if core.is_abandoning or core.command_status is CommandStatus.COMMITTED:
             return False
         return info.commands is CommandStatus.COMMITTED or info.cluster_id < core.cluster_id
 
@@ -245,7 +245,7 @@ def a_cluster_with_an_uncommitted_command_is_abandoned(patch: pytest.MonkeyPatch
 @mutant(Property.NO_ABANDON_CYCLE, scenario=MERGE)
 def both_clusters_are_abandoned(patch: pytest.MonkeyPatch) -> None:
     def should_abandon(core: Core, info: ClusterInfo) -> bool:
-        return not core.is_fenced and core.command_status is CommandStatus.NONE
+        return not core.is_abandoning and core.command_status is CommandStatus.NONE
 
     patch.setattr(merge, "should_abandon", should_abandon)
 

@@ -114,8 +114,8 @@ def commands_are_accepted_before_bootstrap_commits(patch: pytest.MonkeyPatch) ->
 
 @mutant(Property.ABANDON_IS_FINAL, Property.ABANDONED_IS_EMPTY, scenario=MERGE)
 def a_cluster_keeps_changing_after_abandon(patch: pytest.MonkeyPatch) -> None:
-    def is_fenced(core: Core) -> bool:
+    def is_abandoning(core: Core) -> bool:
         del core
         return False
 
-    patch.setattr(Core, "is_fenced", property(is_fenced))
+    patch.setattr(Core, "is_abandoning", property(is_abandoning))

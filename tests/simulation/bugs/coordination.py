@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mosaik.client.calls import Batch
+from mosaik.client.calls import CallBatch
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.coordination import Lease
 from mosaik.coordination.target import Target
@@ -43,7 +43,7 @@ def _slow_scenario(fault: str, *, clients: int = 3, think_seconds: float = 0.4) 
 def _retry_without_session(patch: pytest.MonkeyPatch) -> None:
     retry = Dispatcher._retry
 
-    def retry_as_new(dispatcher: Dispatcher, batch: Batch, *, is_unknown: bool) -> None:
+    def retry_as_new(dispatcher: Dispatcher, batch: CallBatch, *, is_unknown: bool) -> None:
         retry(dispatcher, batch, is_unknown=is_unknown)
         batch.session, batch.is_in_doubt = None, False
 
@@ -217,7 +217,7 @@ def watch_resumes_one_revision_late(patch: pytest.MonkeyPatch) -> None:
     """A request for events that moves to another member skips a revision."""
     retry = Dispatcher._retry
 
-    def retry_later_revision(dispatcher: Dispatcher, batch: Batch, *, is_unknown: bool) -> None:
+    def retry_later_revision(dispatcher: Dispatcher, batch: CallBatch, *, is_unknown: bool) -> None:
         if batch.kind is Kind.EVENTS and batch.values[0].since is not None:
             batch.values = [replace(batch.values[0], since=batch.values[0].since + 1)]
         retry(dispatcher, batch, is_unknown=is_unknown)

@@ -47,7 +47,7 @@ from typing import Any, Final
 
 from mosaik.errors import MosaikError
 from mosaik.groups.runtime.port import LeaderTerm
-from mosaik.groups.runtime.requests.queue import Batch, CommandQueue, Span
+from mosaik.groups.runtime.requests.queue import CommandBatch, CommandQueue, Span
 from mosaik.groups.runtime.requests.request import Request
 
 #: Accepted batches fail after this many timeouts in which nothing is applied.
@@ -72,10 +72,10 @@ class InFlight:
         self.timeout = timeout
         self.count = self.size = self.size_unanswered = 0
         #: The batch that was last applied in full, until the batcher has timed it.
-        self.last_applied: Batch | None = None
+        self.last_applied: CommandBatch | None = None
         #: The batches that await a reply, and the accepted ones. Both are in the order of sending.
-        self._sent: deque[Batch] = deque()
-        self._accepted: deque[Batch] = deque()
+        self._sent: deque[CommandBatch] = deque()
+        self._accepted: deque[CommandBatch] = deque()
         #: The token of the batch whose reply timeout is running. Setting it to 0 restarts the timeout.
         self._awaited_token = 0
         #: The leader and term of the batches, and since when it has not been the current one.
@@ -105,7 +105,7 @@ class InFlight:
         # The replies decide whether the held commands can be resent, or fail with an earlier batch.
         return not (self._sent and (self._queue.hold_reason or self._sent[-1].must_fail))
 
-    def on_sent(self, batch: Batch, leadership: LeaderTerm, now: float) -> None:
+    def on_sent(self, batch: CommandBatch, leadership: LeaderTerm, now: float) -> None:
         self.count += batch.count
         self.size += batch.size
         self.size_unanswered += batch.size
@@ -311,7 +311,7 @@ class InFlight:
             self._release(batch)
         self._queue.take_all()
 
-    def _fail_later(self, failed: Batch, reason: str) -> None:
+    def _fail_later(self, failed: CommandBatch, reason: str) -> None:
         """Fail everything that was submitted after a failed batch, to preserve the order."""
         for batch in self._sent:
             if batch.token > failed.token:
@@ -325,7 +325,7 @@ class InFlight:
         for request in self._queue.take_all():
             request.reject(reason)
 
-    def _reject_batches(self, batches: Sequence[Batch], reason: str) -> None:
+    def _reject_batches(self, batches: Sequence[CommandBatch], reason: str) -> None:
         """Reject the unapplied commands of these batches.
 
         A request may span several batches. All its commands are counted as rejected first, so that
@@ -339,12 +339,12 @@ class InFlight:
         for batch in batches:
             self._release(batch)
 
-    def _mark_unknown(self, batch: Batch, reason: str) -> None:
+    def _mark_unknown(self, batch: CommandBatch, reason: str) -> None:
         self._release(batch)
         for request, _ in batch.spans:
             request.mark_unknown(reason)
 
-    def _release(self, batch: Batch) -> None:
+    def _release(self, batch: CommandBatch) -> None:
         self.count -= batch.count
         self.size -= batch.size
         if not batch.first:
@@ -354,7 +354,7 @@ class InFlight:
             self._extensions_left = _MAX_EXTENSIONS
 
 
-def _drain(batches: deque[Batch]) -> list[Batch]:
+def _drain(batches: deque[CommandBatch]) -> list[CommandBatch]:
     drained = list(batches)
     batches.clear()
     return drained

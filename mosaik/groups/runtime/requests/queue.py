@@ -63,7 +63,7 @@ class Span(NamedTuple):
     commands: int
 
 
-class Batch:
+class CommandBatch:
     """Commands that are sent to a leader in one message."""
 
     def __init__(self, token: int, spans: deque[Span], commands: list[bytes], size: int) -> None:
@@ -84,11 +84,11 @@ class Batch:
         self.applied_count = 0
         self.must_fail = False
 
-    def split_off(self, count: int) -> Batch:
+    def split_off(self, count: int) -> CommandBatch:
         """Remove the first ``count`` commands, and return them as a batch with the same token."""
         first = self._commands[:count]
         del self._commands[:count]
-        head = Batch(self.token, deque(), first, sum(map(len, first)))
+        head = CommandBatch(self.token, deque(), first, sum(map(len, first)))
         head.sent_at = self.sent_at
         head.size_in_flight = self.size_in_flight
         self.count -= count
@@ -116,7 +116,7 @@ class CommandQueue:
     def __init__(self, counters: Counters) -> None:
         self._counters = counters
         self.requests: deque[Request] = deque()
-        self.returned: list[Batch] = []
+        self.returned: list[CommandBatch] = []
         self.count = self.size = 0
         self.hold_reason = ""
         self.hold_deadline = inf
@@ -180,7 +180,7 @@ class CommandQueue:
             if not self.count:
                 self.end_hold()
 
-    def take_batch(self, room: int) -> tuple[Batch, list[bytes]]:
+    def take_batch(self, room: int) -> tuple[CommandBatch, list[bytes]]:
         """Dequeue a batch of about ``room`` bytes. A request that fits into one batch is never split."""
         queue = self.requests
         spans: deque[Span] = deque()
@@ -210,13 +210,13 @@ class CommandQueue:
             if request.sent < len(request.payloads):
                 break
             queue.popleft()
-        batch = Batch(self._next_token, spans, commands, size)
+        batch = CommandBatch(self._next_token, spans, commands, size)
         self._next_token += 1
         self.count -= batch.count
         self.size -= size
         return batch, payloads
 
-    def take_back(self, batch: Batch, reason: str) -> None:
+    def take_back(self, batch: CommandBatch, reason: str) -> None:
         """Take back a batch that is in no log, and hold its commands."""
         for request, count in batch.spans:
             request.sent -= count
@@ -225,7 +225,7 @@ class CommandQueue:
         self.returned.append(batch)
         self.hold_reason = reason
 
-    def has_returned_before(self, batch: Batch) -> bool:
+    def has_returned_before(self, batch: CommandBatch) -> bool:
         return any(returned.token < batch.token for returned in self.returned)
 
     def requeue(self) -> None:

@@ -450,7 +450,8 @@ class Runner:
 
     def _migrate(self, version: int) -> None:
         self._machine.migrate(version)
-        # What it took from a retired attribute has moved, and must not count as being in two rows.
+        # `migrate` may have moved objects from a retired attribute to another one. Empty the retired
+        # attribute, or the rule that no mutable object is in two rows would fail the migration.
         for name, attribute in self.definition.state.attributes.items():
             if retired_of(attribute.of) == version:
                 self.set(name, attribute.initial())

@@ -57,10 +57,14 @@ def reflected(
     operation: Callable[[Any, Any], Any],
     operand: Callable[[Any, Any], Any] = lambda view, _: view.copy(),
 ) -> Any:
-    """Do `on_copy` for a view on the right. `operand` returns what matters of it to the left side.
+    """Return a reflected operator, such as ``__rsub__``, which Python calls for ``other - view``.
 
-    Python also calls this method for `members -= view`, which must modify `members`, because a row may
-    hold that set. Only the caller's instruction tells it from `members - view`.
+    ``operand(view, other)`` returns the real container that takes the view's place. It is a copy of the
+    whole view, unless the operator needs only a part of it.
+
+    A built-in set does not accept a view, so Python falls back to the same method for ``other -= view``.
+    That must change ``other`` in place, because a row may hold that very set. The arguments are the same
+    in both cases, so the method reads the caller's bytecode instruction to tell them apart.
     """
 
     def method(self: Any, other: Any) -> Any:

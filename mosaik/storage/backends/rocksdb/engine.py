@@ -160,7 +160,7 @@ class RocksdbEngine:
         self._reserve = _RESERVE * options.write_buffer
         self._space = FreeSpace(path, self._reserve)
         #: For each log that was pruned since the open, an index below which it has no segment.
-        self._floors: dict[bytes, int] = {}
+        self._starts: dict[bytes, int] = {}
         self._has_reclaimed_all = False
         self._newest_wal = 0
         self._is_first_commit = True
@@ -282,11 +282,11 @@ class RocksdbEngine:
             self._saved_copy.archive()
             self._is_first_commit = False
         refused_since: float | None = None
-        floors: dict[bytes, int] = {}
+        starts: dict[bytes, int] = {}
         while True:
-            floors.clear()
+            starts.clear()
             try:
-                self._db.write(self._batch(changes, floors), self._write_options)
+                self._db.write(self._batch(changes, starts), self._write_options)
                 break
             except Exception as error:  # rocksdict has no exception types
                 if not str(error).startswith(_STALLED):
@@ -304,7 +304,7 @@ class RocksdbEngine:
             # RocksDB offers no event to wait on. This blocks only the store's own thread.
             time.sleep(_STALL_PAUSE)
         self._db.flush_wal(True)
-        self._floors.update(floors)
+        self._starts.update(starts)
         for change in changes:
             if change.drop:
                 self._reclaimer.request(_key(change.log, 0), _end(change.log))
@@ -335,8 +335,8 @@ class RocksdbEngine:
                 )
         self._reclaimer.wait()
 
-    def _batch(self, changes: Sequence[Change], floors: dict[bytes, int]) -> Any:
-        """Return the write batch, and add to ``floors`` the floors that hold once it is written."""
+    def _batch(self, changes: Sequence[Change], starts: dict[bytes, int]) -> Any:
+        """Return the write batch, and add to ``starts`` the values of `_starts` once it is written."""
         batch = self._rocksdict.WriteBatch(raw_mode=True)
         for change in changes:
             log = change.log
@@ -344,14 +344,14 @@ class RocksdbEngine:
                 batch.delete_range(_key(log, 0), _end(log))
             if change.delete_from is not None:
                 batch.delete_range(_key(log, change.delete_from), _end(log))
-            floor = floors.get(log, self._floors.get(log, 0))
-            if change.delete_below is not None and change.delete_below > floor:
-                batch.delete_range(_key(log, floor), _key(log, change.delete_below))
-                floor = floors[log] = change.delete_below
+            start = starts.get(log, self._starts.get(log, 0))
+            if change.delete_below is not None and change.delete_below > start:
+                batch.delete_range(_key(log, start), _key(log, change.delete_below))
+                start = starts[log] = change.delete_below
             for first, blob in change.segments:
                 batch.put(_key(log, first), blob)
-                if first < floor:
-                    floor = floors[log] = first
+                if first < start:
+                    start = starts[log] = first
             if change.meta:
                 batch.put(b"m" + log, change.meta)
             elif change.meta is not None:

@@ -86,8 +86,8 @@ class Dialect(Protocol):
         """Return an INSERT statement that replaces a row with the same primary key."""
         ...
 
-    def fenced_upsert(self, count: int) -> str | None:
-        """Return SQL that passes the fence and stores ``count`` segments, or None if it takes a transaction.
+    def conditional_upsert(self, count: int) -> str | None:
+        """Return SQL that checks the epoch and stores ``count`` segments, or None if it takes a transaction.
 
         The parameters are the next ``written``; the store's ``number``, ``epoch`` and ``written``; and each
         segment's ``log``, ``first`` and ``entries``. If the store's row differs, no row is affected.

@@ -162,7 +162,7 @@ class MariaDBDialect:
         rest = {c.name: new.inserted[c.name] for c in table.columns if c.name not in keys}
         return new.on_duplicate_key_update(rest)
 
-    def fenced_upsert(self, count: int) -> None:
+    def conditional_upsert(self, count: int) -> None:
         del count  # A WITH clause cannot update a row here.
 
     def settings(self, connection: Connection, url: str) -> ServerSettings:

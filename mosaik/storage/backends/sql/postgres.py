@@ -57,16 +57,16 @@ _SHARED_SESSIONS: Final = (
     "its own for its lock and its settings; use session pooling (in PgBouncer: pool_mode = session for "
     "this database or user), or connect to PostgreSQL directly"
 )
-#: The fence must be an UPDATE. That waits for a concurrent open and then tests the row that it left,
+#: The epoch check must be an UPDATE. That waits for a concurrent open and then tests the row that it left,
 #: whereas a plain SELECT would still see the old epoch.
-_FENCED_UPSERT: Final = """
-    WITH fence AS (
+_CONDITIONAL_UPSERT: Final = """
+    WITH epoch_check AS (
         UPDATE mosaik_stores SET written = %b
         WHERE number = %b AND epoch = %b AND written = %b
         RETURNING number
     )
     INSERT INTO mosaik_rows (log, first, entries)
-    SELECT segments.* FROM (VALUES {}) AS segments WHERE EXISTS (SELECT FROM fence)
+    SELECT segments.* FROM (VALUES {}) AS segments WHERE EXISTS (SELECT FROM epoch_check)
     ON CONFLICT (log, first) DO UPDATE SET entries = excluded.entries"""
 
 
@@ -232,10 +232,10 @@ class PostgresDialect:
         rest = {c.name: new.excluded[c.name] for c in table.columns if c.name not in keys}
         return new.on_conflict_do_update(index_elements=keys, set_=rest)
 
-    def fenced_upsert(self, count: int) -> str | None:
+    def conditional_upsert(self, count: int) -> str | None:
         if self._pooled_backend is not None:
             return None  # Only a transaction is sure to stay in the session that was checked.
-        return _FENCED_UPSERT.format(", ".join(["(%b, %b::bigint, %b)"] * count))
+        return _CONDITIONAL_UPSERT.format(", ".join(["(%b, %b::bigint, %b)"] * count))
 
     def settings(self, connection: Connection, url: str) -> ServerSettings:
         from sqlalchemy import text

@@ -27,8 +27,8 @@ __all__: list[str] = []
         edits(volatile._can_resume_leadership, "len(core.configuration.voters) == 2", "True"),
     ),
     bug(
-        "a fenced leader resumes too",
-        edits(volatile._can_resume_leadership, "and not core.is_fenced", ""),
+        "an abandoning leader resumes too",
+        edits(volatile._can_resume_leadership, "and not core.is_abandoning", ""),
     ),
 )
 def last_leader_of_two_resumes() -> None:
@@ -72,7 +72,7 @@ def pair_merging_into_other_cluster() -> Transcript:
     transcript = Transcript()
     do(transcript, "node 1 2 volatile expect=2", "bond all", "run 2", "node 3 expect=1", "run 6")
     do(transcript, "submit 3 a", "run 1", "crash 2", "bond 1 3", "run 0.3")
-    assert core_of(transcript, 1).is_fenced
+    assert core_of(transcript, 1).is_abandoning
     do(transcript, "start 2", "bond all")
     return transcript
 

@@ -65,11 +65,11 @@ def proposal_is_left_only_after_abandon_commits() -> None:
     first, second = core_of(transcript, 1), core_of(transcript, 2)
     for _ in range(40):
         do(transcript, "tick 0.1", "deliver persist=1 persist=2", "deliver 1>2 persist=2")
-        if second.is_fenced:
+        if second.is_abandoning:
             break
         do(transcript, "deliver 2>1 persist=1")
-    assert first.is_fenced
-    assert second.is_fenced
+    assert first.is_abandoning
+    assert second.is_abandoning
     assert first.log.stable == second.log.stable == 2
     assert (first.me.incarnation, second.me.incarnation) == (0, 0)
     assert first.cluster_id == second.cluster_id != b""

@@ -104,7 +104,7 @@ def merged_cluster_completes_pending_removals() -> None:
     )
     loser, winner = sorted((1, 2), key=lambda n: core_of(transcript, n).cluster_id, reverse=True)
     do(transcript, "heal", "bond 1 2")
-    while not core_of(transcript, loser).is_fenced:
+    while not core_of(transcript, loser).is_abandoning:
         do(
             transcript,
             "tick 0.05",

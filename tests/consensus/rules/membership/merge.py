@@ -34,7 +34,7 @@ def with_foreign_peer(transcript: Transcript) -> Transcript:
 def abandons(transcript: Transcript, info: ClusterInfo, *, number: int = 1) -> bool:
     """Return True if a leader abandons its cluster when it receives ``info``."""
     inject(transcript, 9, number, info)
-    return core_of(transcript, number).is_fenced
+    return core_of(transcript, number).is_abandoning
 
 
 # -- trusted information -----------------------------------------------------------------------------
@@ -121,9 +121,9 @@ def follower_relays_cluster_info() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "node 9", "bond 2 9", "drop all")
     inject(transcript, 9, 2, TRUSTED)
-    assert not core_of(transcript, 2).is_fenced
+    assert not core_of(transcript, 2).is_abandoning
     do(transcript, "deliver 2>1")
-    assert core_of(transcript, 1).is_fenced
+    assert core_of(transcript, 1).is_abandoning
 
 
 def cluster_infos_sent(transcript: Transcript) -> list[ClusterInfo]:
@@ -250,7 +250,9 @@ def clusters_with_commands_report_divergence() -> None:
 
 @rule(
     "no command is accepted after an ABANDON entry, because it would be lost",
-    bug("commands are accepted", edits(leader.on_submit, "elif core.is_fenced:", "elif False:")),
+    bug(
+        "commands are accepted", edits(leader.on_submit, "elif core.is_abandoning:", "elif False:")
+    ),
 )
 def no_command_after_abandon() -> None:
     transcript = with_foreign_peer(group(1, 2, 3))
@@ -262,7 +264,9 @@ def no_command_after_abandon() -> None:
 
 @rule(
     "a new leader accepts no command after an earlier leader's ABANDON entry",
-    bug("commands are accepted", edits(leader.on_submit, "elif core.is_fenced:", "elif False:")),
+    bug(
+        "commands are accepted", edits(leader.on_submit, "elif core.is_abandoning:", "elif False:")
+    ),
 )
 def new_leader_respects_abandon() -> None:
     transcript = with_foreign_peer(group(1, 2, 3))
@@ -284,7 +288,7 @@ def new_leader_respects_abandon() -> None:
 
 @rule(
     "a log contains at most one ABANDON entry",
-    bug("a second one is appended", edits(merge.should_abandon, "core.is_fenced or ", "")),
+    bug("a second one is appended", edits(merge.should_abandon, "core.is_abandoning or ", "")),
 )
 def abandon_is_appended_once() -> None:
     transcript = with_foreign_peer(group(1, 2, 3))

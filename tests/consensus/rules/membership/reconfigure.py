@@ -74,7 +74,8 @@ def no_change_before_first_commit_of_term() -> None:
 @rule(
     "no configuration change follows an ABANDON entry",
     bug(
-        "the fence stops only commands", edits(reconfigure.can_change, "and not core.is_fenced", "")
+        "ABANDON stops only commands",
+        edits(reconfigure.can_change, "and not core.is_abandoning", ""),
     ),
 )
 def no_change_after_abandon() -> None:
@@ -83,7 +84,7 @@ def no_change_after_abandon() -> None:
     do(transcript, "node 9", "bond 1 9", "drop all")
     info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
     inject(transcript, 9, 1, info)
-    assert core.is_fenced
+    assert core.is_abandoning
     do(transcript, "deliver persist=1 1>2 persist=2", "remove 1 4")
     replicate(transcript, 1, 2)
     assert count_configurations(transcript) == 1
@@ -141,7 +142,7 @@ def promotion_waits_like_any_change() -> None:
     core = core_of(transcript, 1)
     info = ClusterInfo(LOWEST, 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
     inject(transcript, 9, 1, info)
-    assert core.is_fenced
+    assert core.is_abandoning
     core.leader.progress[
         core_of(transcript, 3).me
     ].catch_up.heartbeats = reconfigure.CAUGHT_UP_HEARTBEATS

@@ -26,7 +26,7 @@ EMPTY = Configuration()
         edits(LogSummary.truncate, "_up_to(at - 1, self.first_command)", "self.first_command"),
     ),
     bug(
-        "the cluster stays fenced",
+        "the cluster stays abandoning",
         edits(LogSummary.truncate, "_up_to(at - 1, self.abandon)", "self.abandon"),
     ),
     bug(
@@ -38,7 +38,7 @@ EMPTY = Configuration()
         edits(LogSummary.truncate, "_up_to(at - 1, self.bootstrapped)", "0"),
     ),
     bug(
-        "an earlier fence is forgotten too",
+        "an earlier ABANDON is forgotten too",
         edits(LogSummary.truncate, "_up_to(at - 1, self.abandon)", "0"),
     ),
     bug(
@@ -69,7 +69,7 @@ def truncation_undoes_control_entries() -> None:
         edits(LogSummary.recover, "_up_to(last_index, hard.first_command)", "hard.first_command"),
     ),
     bug(
-        "the fence is in effect",
+        "ABANDON is in effect",
         edits(LogSummary.recover, "_up_to(last_index, hard.abandon)", "hard.abandon"),
     ),
 )
@@ -85,18 +85,18 @@ def corrupt_control_entries_are_not_in_effect() -> None:
 @rule(
     "a cluster continues if another leader overwrites its uncommitted ABANDON entry",
     bug(
-        "the fence stays",
+        "ABANDON stays",
         edits(LogSummary.truncate, "_up_to(at - 1, self.abandon)", "self.abandon"),
     ),
 )
-def truncated_fence_lets_cluster_continue() -> None:
+def truncated_abandon_lets_cluster_continue() -> None:
     transcript = group(1, 2, 3)
     do(transcript, "cut 1/2,3", "node 9", "bond 1 9", "drop all")
     core = core_of(transcript, 1)
     info = ClusterInfo(bytes(32), 1, bootstrapped=True, confirmed=True, commands=CommandStatus.NONE)
     inject(transcript, 9, 1, info)
-    assert core.is_fenced
+    assert core.is_abandoning
     do(transcript, "run 4", "unbond 1 9", "heal", "run 2")
-    assert not core.is_fenced
+    assert not core.is_abandoning
     assert core.cluster_id == core_of(transcript, 2).cluster_id
     assert core.commit_index == core_of(transcript, 2).commit_index > 2

@@ -1,4 +1,4 @@
-"""On PostgreSQL an append is one statement, with the same fence and outcomes as a transaction."""
+"""On PostgreSQL an append is one statement, with the same epoch check and outcomes as a transaction."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ DISK_FULL = "RAISE disk_full"
 
 
 class Unlocked(PostgresDialect):
-    """Leaves the fence as the only protection."""
+    """Leaves the epoch check as the only protection."""
 
     def try_lock(self, connection: object, name: str) -> bool:
         return True
 
 
 class TransactionsOnly(PostgresDialect):
-    def fenced_upsert(self, count: int) -> None:
+    def conditional_upsert(self, count: int) -> None:
         return None
 
 
@@ -129,7 +129,7 @@ def test_append_after_the_store_changed_writes_nothing(
     server: ServerUnderTest, engine: ServerEngine, update: str
 ) -> None:
     with closing(open_engine(server, Unlocked(), "b")) as sibling:
-        sibling.commit(APPEND)  # Its row would pass the fence.
+        sibling.commit(APPEND)  # Its row would pass the epoch check.
     engine.commit(APPEND)
     server.execute(f"UPDATE mosaik_stores SET {update} WHERE name = 'a'")
     with pytest.raises(StorageLocked):

@@ -1,4 +1,4 @@
-"""Stores on database servers: the conformance rules, fencing, lost connections, and the schema."""
+"""Stores on database servers: the conformance rules, epochs, lost connections, and the schema."""
 
 from __future__ import annotations
 
@@ -83,19 +83,19 @@ def test_planted_bug_without_epoch_check_writes_despite_superseded_epoch(
     store = open_storage(url, peer=PEER)
     log = store.log(identity(peer=PEER))
 
-    def unfenced(self: ServerEngine, changes: Any) -> None:
+    def unchecked(self: ServerEngine, changes: Any) -> None:
         with self._transaction():
             for change in changes:
                 self._apply(self._connection, change)
 
-    monkeypatch.setattr(ServerEngine, "commit", unfenced)
+    monkeypatch.setattr(ServerEngine, "commit", unchecked)
     subject.execute("UPDATE mosaik_stores SET epoch = epoch + 1")
     log.append(entries(1))
     store.close()
 
 
 @pytest.mark.slow
-def test_epoch_fences_first_writer_even_without_the_lock(
+def test_epoch_stops_first_writer_even_without_the_lock(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With the lock disabled, both opens succeed, and only the epoch stops the first from writing."""
@@ -241,7 +241,7 @@ def test_full_disk_is_retryable_unless_the_session_is_lost(
         raise DBAPIError("INSERT", None, DiskFull(1021, "Disk full"), connection_invalidated=gone)
 
     with monkeypatch.context() as patch:
-        patch.setattr(PostgresDialect, "fenced_upsert", MariaDBDialect.fenced_upsert)
+        patch.setattr(PostgresDialect, "conditional_upsert", MariaDBDialect.conditional_upsert)
         patch.setattr(ServerEngine, "_apply", full)
         with pytest.raises(StoragePoisoned if gone else StorageFull):
             log.append(entries(1, log.last_id))
