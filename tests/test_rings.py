@@ -32,7 +32,8 @@ print(*sys.modules)
 
 def contract() -> dict[str, Any]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    return project["tool"]["importlinter"]["contracts"][0]
+    contracts: list[dict[str, Any]] = project["tool"]["importlinter"]["contracts"]
+    return contracts[0]
 
 
 def test_group_with_a_state_machine_loads_only_the_core(tmp_path: Path) -> None:
