@@ -23,7 +23,9 @@ def wrapper_of(source: Path) -> list[str]:
 def install(directory: Path, commit: str) -> Path:
     """Install a commit below a directory, and return where to import it from. May raise `NotRun`."""
     source, target = directory / "source.tar", directory / "installed"
-    git = ["git", "-C", str(ROOT), "archive", "--prefix=mosaik/", "-o", str(source), commit]
+    # Another user may own the clone.
+    git = ["git", "-c", f"safe.directory={ROOT}", "-C", str(ROOT)]
+    git += ["archive", "--prefix=mosaik/", "-o", str(source), commit]
     pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-build-isolation"]
     try:
         subprocess.run(git, check=True, capture_output=True)
