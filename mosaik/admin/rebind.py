@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.node_store import node_store_url
+from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.base import runner_of
@@ -127,6 +128,7 @@ def rebind_store(
                 f"the log of group {short(old.group)} belongs to another configured group, and this "
                 "one has no log to move; check --group"
             )
+        refuse_old_log(old.group, inspect_log(store.shared, old.group).log.hard_state)
         ref = _find_snapshot(store, old, machine, files) if old.group != identity.group else None
         if old.machine != identity.machine:
             _require_same_kind(store, old, machine)
@@ -149,7 +151,7 @@ def _find_snapshot(
 ) -> SnapshotRef | None:
     log = inspect_log(store.shared, old.group).log
     if machine.supports_snapshots:
-        return files.find_usable(log)
+        return files.find_converted(log)
     if log.last_pruned.index:
         raise ConfigError(
             f"cannot rebind the log: it is pruned, and {type(machine).__name__} cannot restore its "
@@ -169,8 +171,7 @@ def _require_same_kind(
         has_effects = bool(log.snapshot.metadata.machine.defaults)  # of a Machine's attributes
     else:
         return
-    # In mosaik 0.9, both kinds wrote the same entries. The node checks such a log when it starts.
-    if log.hard_state.log_format and has_effects != (runner_of(machine) is not None):
+    if has_effects != (runner_of(machine) is not None):
         kinds = ("StateMachine", "Machine")
         raise ConfigError(
             f"cannot rebind the log: a {kinds[has_effects]} wrote it, and {type(machine).__name__} is a "

@@ -20,6 +20,7 @@ from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.snapshots import has_entry, search_snapshots
 from mosaik.errors import CorruptEntry
@@ -96,8 +97,11 @@ class _LogRepair:
         self._remaining = self._scan()
         self._corrupt_before = _count(self._remaining)
         log = inspect_log(engine, self._group).log
+        refuse_old_log(self._group, log.hard_state)
         self._files = search_snapshots(url, snapshots, log, engine.keys)
         self._snapshot_problem = self._files.check(log)
+        if log.snapshot is not None and not self._snapshot_problem:
+            self._files.refuse_old(identity, log.snapshot)
         self._taken = 0
         self._is_fenced = bool(log.hard_state.fenced)
 
@@ -160,7 +164,8 @@ class _LogRepair:
 
     @cached_property
     def _snapshots(self) -> list[SnapshotRef]:
-        return self._files.list_valid(self._identity)
+        valid = self._files.list_valid(self._identity)
+        return [ref for ref in valid if not self._files.is_old(self._identity, ref)]
 
     def _scan(self) -> list[Finding]:
         inspected = inspect_log(self._engine, self._group)

@@ -43,6 +43,7 @@ from mosaik.admin.copy import (
     warn_if_incomplete,
 )
 from mosaik.admin.inspect import select_groups
+from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import (
     ProgressCallback,
     ProgressTracker,
@@ -288,6 +289,7 @@ def restore_store(
     the node that was backed up. Each of ``new_clusters`` starts with this node as the only voter.
     Those with one of ``rewinds`` start from its point.
     """
+    refuse_old_backup(backup, contents.logs)
     plans = {each.header.identity.group: each for each in rewinds}
     require_file_owner(url, data_dir=data_dir)
     files = SnapshotFiles(url, data_dir, snapshots)

@@ -163,8 +163,6 @@ def _plan(
                 kept.advance(entry)
             elif entry.kind is EntryKind.COMMAND:
                 left_out.add(entry)
-            elif entry.kind is EntryKind.VOID:
-                _require_command_left_out(entry, kept.id.index)
     require_retained(until, first, last.moment)
     report = RewindReport(
         group=header.identity.group.hex(),
@@ -179,16 +177,6 @@ def _plan(
         is_committed=hot,
     )
     return _continue_from(kept, header, left_out.payloads, last.moment.time_ms, report)
-
-
-def _require_command_left_out(void: Entry[Any], kept: int) -> None:
-    """Refuse to keep a command of 0.9 without the entry that cancels it. It would take effect."""
-    index, term, _ = msgspec.msgpack.decode(void.payload, type=tuple[int, int, str])
-    if term == void.term and index <= kept:
-        raise ConfigError(
-            f"the command at index {index} failed under mosaik 0.9, but the point leaves out entry "
-            f"{void.index}, which cancels it; use --until {index - 1}"
-        )
 
 
 def _continue_from(

@@ -18,10 +18,12 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from mosaik._system.paths import from_url_path
+from mosaik.admin.old_data import expected_mark
 from mosaik.admin.progress import warn
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
+from mosaik.groups.runtime.old_data import is_old_log, is_old_snapshot, old_data_error
 from mosaik.primitives.encryption import Keys, keys_in_use
-from mosaik.primitives.hard_state import LOG_FORMAT, LogId, SnapshotMetadata, SnapshotRef
+from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import short
 from mosaik.storage.backup.format import SNAPSHOT_ERRORS, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
@@ -145,18 +147,41 @@ class SnapshotFiles:
             ) from error
         return recorded
 
+    def find_converted(self, log: GroupLog[Any]) -> SnapshotRef | None:
+        """Like `find_usable`, but raise `StorageMismatch` if that snapshot is of mosaik 0.9."""
+        ref = self.find_usable(log)
+        if ref is not None:
+            self.refuse_old(log.identity, ref)
+        return ref
+
     def find_oldest(self, log: GroupLog[Any]) -> SnapshotRef | None:
-        """Like `find_usable`, but return the oldest such snapshot, or None if the log is not pruned."""
-        if log.hard_state.log_format < LOG_FORMAT and log.snapshot is not None:
-            warn(
-                f"group {short(log.identity.group)}: mosaik 0.9 wrote this log, so its history starts "
-                "at its newest snapshot; this release may be unable to replay the earlier entries"
-            )
+        """Like `find_usable`, but return the oldest such snapshot, or None if the log is not pruned.
+
+        What only mosaik 0.10.0 could convert is left out of the history, with a warning.
+        """
+        name = f"group {short(log.identity.group)}"
+        if is_old_log(log.hard_state) and log.snapshot is not None:
+            warn(f"{name}: mosaik 0.9 wrote this log, so its history begins at its newest snapshot")
             return self.find_usable(log)
         if not log.last_pruned.index:
             return None
-        usable = (ref for ref in self.list_valid(log.identity) if _continues(log, ref))
-        return next(usable, None) or self.find_usable(log)
+        for ref in self.list_valid(log.identity):
+            if not _continues(log, ref):
+                continue
+            if ref == log.snapshot or not self.is_old(log.identity, ref):
+                return ref
+            warn(f"{name}: mosaik 0.9 wrote {ref.name}, so the history begins at the next snapshot")
+        return self.find_usable(log)
+
+    def is_old(self, identity: LogIdentity, ref: SnapshotRef) -> bool:
+        """Return True if only mosaik 0.10.0 can restore this intact snapshot."""
+        return self._run(
+            identity, lambda archive: is_old_snapshot(archive, ref, expected_mark(ref))
+        )
+
+    def refuse_old(self, identity: LogIdentity, ref: SnapshotRef) -> None:
+        if self.is_old(identity, ref):
+            raise old_data_error(f"the snapshot {ref.name} of group {short(identity.group)}")
 
     def require_writable(self, identity: LogIdentity) -> None:
         """Fail early if the store is unknown or unreachable, or its node could not read new files."""

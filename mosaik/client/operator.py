@@ -321,11 +321,13 @@ class Operator:
 
         def run() -> list[RewindReport]:
             # Other operations need none of the offline tools, which are slow to import.
+            from mosaik.admin.old_data import refuse_old_backup
             from mosaik.admin.restore import restore_store, select_new_clusters, warn_if_unencrypted
 
             path = Path(backup)
             with using_keys((encryption_key,) if encryption_key else ()):
                 contents = check_backup(path)
+                refuse_old_backup(path, contents.logs)
                 warn_if_unencrypted(path)
                 clusters = select_new_clusters(contents, groups) if new_cluster else []
                 rewinds = plan_rewinds(path, contents, clusters, point)

@@ -63,7 +63,7 @@ class EntryKind(IntEnum):
         NOOP: An empty entry, such as the one that a new leader appends.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
         VERSION: Puts a version of the state machine in force; see `MachineRecord`.
-        VOID: Written only by mosaik 0.9, to cancel an earlier command that raised an exception.
+        VOID: Reserved. mosaik 0.9 wrote it to cancel an earlier command that raised an exception.
         MIGRATION: A part of what a `Machine`'s `migrate` or `on_new_cluster` changed. The parts take
             effect together, at the `VERSION` entry that ends them.
     """

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 from mosaik.admin.inspect import select_groups
+from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.errors import ConfigError
 from mosaik.primitives.encryption import EncryptionKey, keys_in_use, using_keys
@@ -43,7 +44,7 @@ class StateReader:
 
     Raises:
         StorageUnavailable: The file cannot be read, or is no backup.
-        StorageMismatch: The backup's key is missing, or its format is too new.
+        StorageMismatch: The backup's key is missing, its format is too new, or it is of mosaik 0.9.
         CorruptEntry: The backup is corrupt or truncated.
         ConfigError: ``group`` does not select exactly one group.
     """
@@ -64,6 +65,8 @@ class StateReader:
         with using_keys(self._keys), progress("checking the backup", None) as advance:
             contents = check_backup(self._path, advance)
         self._log = _select(contents.logs, group.hex() if isinstance(group, bytes) else group)
+        with using_keys(self._keys):
+            refuse_old_backup(self._path, [self._log])
         snapshot = self._log.snapshot
         self.first_index: Final[int] = snapshot.last_included.index if snapshot else 1
         self.last_index: Final[int] = self._log.last_id.index

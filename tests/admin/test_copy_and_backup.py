@@ -31,7 +31,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, SnapshotRef, WriteBatch
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, Store, open_storage
@@ -76,6 +76,7 @@ def bootstrapped(store: Store, count: int = 1000) -> GroupLog[Any]:
         cluster_id=CLUSTER_ID,
         configs=(1,),
         bootstrapped=2,
+        log_format=LOG_FORMAT,
         first_command=3,
         abandoned=((b"d" * 32, b""),),
         acked_positions=((ME, Cursor(1, 1)), (OTHERS[0], Cursor(5, 9))),
@@ -348,6 +349,7 @@ async def test_restored_log_gets_new_store_id_and_no_vote(
             cluster_id=CLUSTER_ID,
             configs=(1,),
             bootstrapped=2,
+            log_format=LOG_FORMAT,
             first_command=3,
             abandoned=((b"d" * 32, b""),),
             acked_positions=((OTHERS[0], Cursor(5, 9)),),

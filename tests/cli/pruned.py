@@ -10,7 +10,14 @@ from pathlib import Path
 from typing import Any
 
 from mosaik.primitives.entry import EntryKind, seal
-from mosaik.primitives.hard_state import HardState, LogId, SnapshotMetadata, SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import (
+    LOG_FORMAT,
+    HardState,
+    LogId,
+    SnapshotMetadata,
+    SnapshotRef,
+    WriteBatch,
+)
 from mosaik.primitives.membership import Configuration, Member, Replica, Role, configuration_codec
 from mosaik.storage import GroupLog, open_storage
 from mosaik.storage.offline import open_offline
@@ -55,6 +62,7 @@ class Node:
             cluster_id=CLUSTER_ID,
             configs=(1,),
             bootstrapped=2,
+            log_format=LOG_FORMAT,
             first_command=3,
         )
         with closing(open_storage(self.url, peer=self.peer)) as store:

@@ -19,8 +19,8 @@ RELEASE: Final = "release-" + ".".join(__version__.split(".")[:2])
 def unpack(name: str) -> None:
     """Extract recorded nodes, their keys and their backups into the working directory.
 
-    ``nodes`` is of 0.9.0, and ``prepared`` is that after the steps for its upgrade. Later
-    archives are named after their `RELEASE`.
+    ``nodes`` is of 0.9.0, and ``prepared`` is that after the steps for its upgrade. ``converted`` is what
+    0.10.0 made of it. Later archives are named after their `RELEASE`.
     """
     with tarfile.open(RECORDED / f"{name}.tar.xz") as archive:
         # The argument `filter` is missing before Python 3.11.4.

@@ -10,7 +10,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik import EncryptionKey, GroupKey, GroupTerminated
+from mosaik import EncryptionKey, GroupKey, GroupTerminated, Operator
+from mosaik.errors import StorageMismatch
 from mosaik.groups.credential import Credential
 from tests.golden import RECORDED, RELEASE, unpack
 from tests.golden.messages import codecs, library_modules, show
@@ -51,7 +52,7 @@ def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> Non
     assert not missing, "add their types to `codecs`, and run `make golden`"
 
 
-@pytest.fixture(params=sorted({"prepared", "release-0.10", RELEASE}))
+@pytest.fixture(params=sorted({"converted", "release-0.10", RELEASE}))
 def unpacked(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,9 +92,9 @@ def test_recorded_key_value_store_keeps_the_state_of_version_2() -> None:
 
 
 @pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", ["nodes"], indirect=True)
-@pytest.mark.parametrize("directory", ["plain", "restored"])
-def test_node_or_backup_of_0_9_with_commands_after_its_snapshot_is_refused(directory: str) -> None:
-    restore_node("plain")
+@pytest.mark.parametrize("unpacked", ["nodes", "prepared"], indirect=True)
+def test_node_and_backup_of_0_9_are_refused() -> None:
     with pytest.raises(GroupTerminated, match=r"written by mosaik 0\.9"):
-        asyncio.run(check_node(Path("keys"), Path(directory), "plain", is_new_cluster=False))
+        asyncio.run(check_node(Path("keys"), Path("plain"), "plain", is_new_cluster=False))
+    with pytest.raises(StorageMismatch, match=r"written by mosaik 0\.9"):
+        asyncio.run(Operator.restore("plain.backup", "sqlite", data_dir="restored"))

@@ -9,6 +9,7 @@ import msgspec
 
 from mosaik.admin.backup import back_up_store
 from mosaik.admin.copy import copy_store
+from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.restore import (
     RestoreResult,
     restore_store,
@@ -214,6 +215,7 @@ def restore(
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
     with progress_bar("checking the backup", None) as advance:
         contents = check_backup(file, advance)
+    refuse_old_backup(file, contents.logs)
     warn_if_unencrypted(file)
     original_peer = contents.header.peer
     if groups and not new_cluster:

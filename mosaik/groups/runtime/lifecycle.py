@@ -58,7 +58,6 @@ from mosaik.groups.bonds.bootstrap_guard import BootstrapGuard
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.config import ConsensusConfig, GroupConfig
-from mosaik.groups.runtime import old_log
 from mosaik.groups.runtime.driver import Driver
 from mosaik.groups.runtime.earlier_cluster import search_database, search_snapshots
 from mosaik.groups.runtime.file_watch import FileWatch
@@ -69,6 +68,7 @@ from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.versions.code import require_stored_record
+from mosaik.groups.runtime.old_data import refuse_old_data
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.rotation import RetiredKeys
@@ -83,7 +83,7 @@ from mosaik.groups.runtime.snapshots.resume import (
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
-from mosaik.machines.protocol.state_machine import StateMachine
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -317,9 +317,8 @@ class RunningGroup:
         self._last_log = opened.storage
         try:
             if not self._served:
+                await self._refuse_old_data(opened)
                 await require_stored_record(self.host.applier.code, opened)
-                if old_log.is_old(opened.recovered.hard_state):
-                    await old_log.adopt(self.host, opened, self._open_archive(opened))
                 if opened.store.keys and (archive := self._open_archive(opened)):
                     await archive.apply_keys(opened.recovered.snapshot)
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
@@ -369,6 +368,10 @@ class RunningGroup:
                 await self.snapshots.wait_idle()
             finally:
                 await opened.close()
+
+    async def _refuse_old_data(self, opened: OpenedLog) -> None:
+        stored, mark = opened.recovered, internals_of(self.machine).snapshot_mark
+        await refuse_old_data(stored.hard_state, stored.snapshot, self._open_archive(opened), mark)
 
     async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
         self.guard.earlier_cluster = await search_database(self.config, opened)

@@ -17,7 +17,7 @@ from mosaik.machines.machine.declarations.methods import describe_undecodable
 from mosaik.machines.machine.declarations.schedule import TimerChanges
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
-from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.machines.protocol.calls import Command, Query, describe_misuse
@@ -335,6 +335,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             definition.describe_types,
             self._mosaik_runner.history,
             is_event_chunk=is_event_chunk,
+            may_hold_old_events=self._mosaik_runner.may_hold_old_events,
+            snapshot_mark=SNAPSHOT_MARK,
             measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
             max_command_bytes=MAX_COMMAND_BYTES,
             retires_commands=True,

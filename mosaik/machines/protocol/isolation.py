@@ -34,7 +34,7 @@ class Isolation:
         return context.run(function, *arguments)
 
 
-def ignored_settings(machine: type) -> str:
+def _ignored_settings(machine: type) -> str:
     """Name the precision and rounding that the caller has chosen and its own machine will not get."""
     if machine.__module__.startswith("mosaik."):
         return ""
@@ -47,8 +47,8 @@ def ignored_settings(machine: type) -> str:
 
 
 def warn_of_ignored_context(machine: type) -> None:
-    """Log the `ignored_settings`, if there are any."""
-    if ignored := ignored_settings(machine):
+    """Log the `_ignored_settings`, if there are any."""
+    if ignored := _ignored_settings(machine):
         log.warning(
             "%s ignores the %s of decimal.getcontext(): commands and queries use decimal.DefaultContext. "
             "For a new group, set that on every node before the join. In an existing one, that would "

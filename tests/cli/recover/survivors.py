@@ -11,7 +11,7 @@ import msgspec
 
 from mosaik._system.paths import to_url_path
 from mosaik.primitives.entry import Entry, EntryKind, seal
-from mosaik.primitives.hard_state import HardState, LogId, WriteBatch
+from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, WriteBatch
 from mosaik.primitives.membership import (
     Configuration,
     Member,
@@ -62,6 +62,7 @@ def survivor(
         cluster_id=CLUSTER_ID,
         configs=(1,),
         bootstrapped=2,
+        log_format=LOG_FORMAT,
         first_command=3,
     )
     hard = msgspec.structs.replace(hard, **changes)

@@ -4,11 +4,9 @@ from collections import Counter as Tally
 from collections import OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from decimal import Decimal
-from importlib import import_module
-from typing import Any
 
 from mosaik import Machine, command, query
-from mosaik.machines import ApplyContext, Counter
+from mosaik.machines import ApplyContext
 
 
 @dataclass
@@ -61,26 +59,3 @@ class Depot(Machine, name="depot", version=2):
     @query
     def progress(self) -> tuple[list[str], int]:
         return sorted(self.hooks), self.ticks
-
-
-def held_depot() -> Depot:
-    """Hold the timers of 0.9.0, as its upgrade guide says."""
-
-    def poll(*_: object) -> None:
-        pass
-
-    import_module("mosaik.groups.runtime.machine.alarm").Alarm.poll = poll
-    return Depot()
-
-
-class Brittle(Counter):
-    """``Increment(13)`` raises. A `Counter` is the same machine with that bug fixed."""
-
-    @property
-    def supports_snapshots(self) -> bool:
-        return True
-
-    def apply(self, command: Any, context: ApplyContext) -> int:
-        if command.by == 13:
-            raise LookupError("unlucky")
-        return super().apply(command, context)

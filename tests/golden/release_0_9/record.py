@@ -1,23 +1,28 @@
-"""The script that made ``prepared.tar.xz``. It runs only with 0.9.0, in an unpacked ``nodes.tar.xz``.
+"""The script that made ``converted.tar.xz``. It runs only with 0.10.0, in an unpacked ``prepared.tar.xz``.
 
-It takes those nodes and their backups through docs/how-to/upgrade-from-0.9.md, and adds smaller nodes.
+It takes those nodes through docs/how-to/upgrade-from-0.9.md. Besides ``plain`` and ``encrypted``, it leaves:
+
+* ``counter``: a `Counter` that came from 0.9, and whose only snapshot is of that release.
+* ``opened``: a `Depot` that 0.10.0 has run on, but whose only snapshot is of 0.9. It has ``opened.backup``.
+* ``depot``: the same with one more snapshot and then "kiwi". ``history.backup`` starts at its old snapshot.
 """
 
 import asyncio
 import shutil
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
-from mosaik import Client, CommandFailed, ConsensusConfig, Group, GroupKey, Network, SnapshotPolicy
+from mosaik import ConsensusConfig, Group, GroupKey, Network, SnapshotPolicy
 from mosaik.cli import main as mosaik
+from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.machines import Counter
 from tests.golden.nodes import VARIANTS, encryption_options, restore_node, snapshot_node
-from tests.golden.release_0_9.machines import Brittle, Depot
+from tests.golden.release_0_9.machines import Depot
 
 KEY = GroupKey.from_secret(bytes(range(32)))
-NAMES = ("pear", "fig", "plum")
 
 
 @asynccontextmanager
@@ -36,42 +41,18 @@ async def running(
             yield network, group
 
 
-class FirstDepot(Depot, name="depot", version=1):
-    pass
-
-
-async def record_depots() -> None:
-    async with running("depot", FirstDepot()):
+async def record_small_nodes() -> None:
+    async with running("counter", Counter()):
         pass
-    shutil.copytree("depot", "bootstrapped")
-    async with running("depot", FirstDepot()) as (_, group):
-        await group.snapshot()
-    async with running("depot", Depot()) as (_, group):
-        await group.upgrade()
-    shutil.copytree("depot", "migrated")
-    async with (
-        running("depot", Depot()) as (network, group),
-        Client("old", bootstrap=network.addresses, key=KEY, machine=Depot()) as client,
-    ):
-        for name in NAMES:
-            await client.execute(Depot.add(name), idempotency_key=name)
-        await client.execute(Depot.tick(5))
-        await group.snapshot()  # The client closes its session after it.
-    shutil.copytree("depot", "shared")
-    async with running("shared", Depot()) as (_, group):
-        await group.execute(Depot.share("fig"))
-        await group.snapshot()
-
-
-async def record_counters() -> None:
-    async with running("counter", Brittle()) as (_, group):
-        await group.execute(Counter.Increment(1))
-        with suppress(CommandFailed):
-            await group.execute(Counter.Increment(13))
-    shutil.copytree("counter", "voided")
-    async with running("counter", Brittle()) as (_, group):
-        await group.snapshot()
-        await group.execute(Counter.Increment(1))
+    with patch.object(SnapshotManager, "want"):  # 0.10.0 would take a snapshot at once.
+        async with running("depot", Depot()) as (_, group):
+            await group.execute(Depot.tick(1e10))
+            await group.backup("opened.backup")
+        shutil.copytree("depot", "opened")
+        async with running("depot", Depot()) as (_, group):
+            await group.snapshot()
+            await group.execute(Depot.add("kiwi"))
+            await group.backup("history.backup", history=True)
 
 
 def main() -> None:
@@ -83,8 +64,9 @@ def main() -> None:
         command = ["log", "backup", "sqlite", f"{variant}.backup", "--data-dir", "restored"]
         assert mosaik([*command, *encryption_options(variant)]) == 0
         shutil.rmtree("restored")
-    asyncio.run(record_depots())
-    asyncio.run(record_counters())
+    asyncio.run(record_small_nodes())
+    for name in ("bootstrapped", "migrated", "shared", "voided"):
+        shutil.rmtree(name)
 
 
 if __name__ == "__main__":

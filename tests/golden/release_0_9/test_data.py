@@ -1,217 +1,210 @@
-"""Data that 0.9.0 wrote is converted, or refused unchanged. `record` says what each node did."""
+"""Data that needs the conversion of 0.10.0 is refused unchanged, and all other data of 0.9.0 works.
 
-import asyncio
-import decimal
+``prepared`` has the nodes as 0.9.0 left them, and `record` says what 0.10.0 then did in ``converted``.
+"""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import chdir
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
 from mosaik import GroupTerminated, Operator
 from mosaik.admin.backup import back_up_store
-from mosaik.coordination import watch
-from mosaik.errors import CodecError, ConfigError, GroupMismatch, StorageMismatch
-from mosaik.groups.runtime import old_log
+from mosaik.admin.copy import copy_store
+from mosaik.admin.force_new.plan import make_plan
+from mosaik.admin.rebind import rebind_store
+from mosaik.admin.repair import repair_stores
+from mosaik.admin.restore import restore_store
+from mosaik.cli import main as mosaik
+from mosaik.errors import NotRetained, StorageMismatch
+from mosaik.groups.runtime import lifecycle
 from mosaik.machines import Counter
-from mosaik.machines.machine.evaluation.old_snapshot import convert
-from mosaik.primitives.hard_state import WriteBatch
 from mosaik.state import StateReader
-from mosaik.storage.backup.format import check_backup
+from mosaik.storage.backup.format import check_backup, read_snapshot
+from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import open_offline
-from mosaik.testing import MachineHarness
 from tests.admin.test_rewind import restore
 from tests.golden import unpack
-from tests.golden.nodes import check_node
-from tests.golden.release_0_9.machines import Brittle, Depot
-from tests.golden.release_0_9.record import NAMES, running
+from tests.golden.release_0_9.machines import Depot
+from tests.golden.release_0_9.record import running
 from tests.groups.runtime.snapshots.harness import corrupt, files
-from tests.waiting import until
+
+STEPS = r"written by mosaik 0\.9.*with 0\.10\.0.*`mosaik snapshot`"
+#: A `Machine` and a `Counter` that 0.10.0 never ran, and a `Machine` of which it took no snapshot.
+OLD = ("old/depot", "old/counter", "opened")
+#: The indices of the two snapshots of ``depot``.
+OLD_INDEX, NEW_INDEX = 10, 18
 
 
 @pytest.fixture(autouse=True)
 def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    unpack("prepared")
+    unpack("converted")
+    Path("old").mkdir()
+    with chdir("old"):
+        unpack("prepared")
 
 
 def stored(name: str) -> list[Any]:
     with open_offline("sqlite", data_dir=Path(name)) as store:
         log = store.log(store.logs()[0])
         snapshots = [each.read_bytes() for each in files(Path(name))]
-        return [log.hard_state, log.last_pruned, log.last_id, log.snapshot, snapshots]
+        return [log.identity, log.hard_state, log.last_pruned, log.last_id, log.snapshot, snapshots]
 
 
-def mark_as_old(name: str) -> None:
-    with open_offline("sqlite", data_dir=Path(name)) as store:
-        log = store.log(store.logs()[0])
-        log.write(WriteBatch(hard_state=replace(log.hard_state, log_format=0)))
+def url_of(name: str) -> str:
+    return f"sqlite:///{Path(name, 'sqlite.db').absolute()}"
 
 
-async def assert_refused(name: str, machine: Any, reason: str) -> None:
+def copy(name: str) -> object:
+    return copy_store("sqlite", url_of("."), data_dir=Path(name))
+
+
+def repair(name: str) -> object:
+    return repair_stores([url_of(name)], lambda _: None)
+
+
+def recover(name: str) -> object:
+    return make_plan([url_of(name)])
+
+
+def rebind(name: str) -> object:
+    old: LogIdentity = stored(name)[0]
+    new = replace(old, group=bytes(len(old.group)))
+    return rebind_store("sqlite", Path(name), new, Depot() if "counter" not in name else Counter())
+
+
+@pytest.mark.parametrize("name", [*OLD, "old/voided", "old/bootstrapped"])
+async def test_node_refuses_old_data_unchanged(name: str) -> None:
     before = stored(name)
-    with pytest.raises(GroupTerminated, match=reason) as error:
-        async with running(name, machine):
+    with pytest.raises(GroupTerminated, match=STEPS) as error:
+        async with running(name, Counter() if name in ("old/counter", "old/voided") else Depot()):
             pass
     assert isinstance(error.value.__cause__, StorageMismatch)
     assert stored(name) == before
 
 
-async def test_snapshot_of_a_machine_keeps_state_events_and_timers_and_runs_no_hook() -> None:
-    model = MachineHarness(Depot)
-    for name in NAMES:
-        model.execute(Depot.add(name))
-    async with running("depot", Depot()) as (_, group):
-        assert await group.query(Depot.describe()) == model.query(Depot.describe())
-        events = watch(group, "added", type=str, since=0)
-        assert tuple([(await anext(events)).value for _ in NAMES]) == NAMES
-        await asyncio.sleep(6)
-        hooks, ticks = await group.query(Depot.progress())
-        assert hooks == ["migrate", "new cluster"]
-        assert ticks > 1
-        await until(lambda: group._running.activity.counters.snapshots_taken)
-
-
-async def test_converted_machine_refuses_code_that_would_hide_an_attribute() -> None:
-    async with running("depot", Depot()) as (_, group):
-        await asyncio.sleep(1)
-        await group.snapshot()
-    with patch.dict(Depot.__annotations__):
-        del Depot.__annotations__["names"]
-
-        class Edited(Depot):
+async def test_restore_refuses_old_snapshot_that_was_unreadable_at_the_start(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(lifecycle, "refuse_old_data", AsyncMock())
+    with pytest.raises(GroupTerminated, match=STEPS):
+        async with running("opened", Depot()):
             pass
 
-    with pytest.raises(GroupTerminated, match="names was removed or renamed") as error:
-        async with running("depot", Edited()):
-            pass
-    assert isinstance(error.value.__cause__, GroupMismatch)
+
+@pytest.mark.parametrize("name", OLD)
+@pytest.mark.parametrize("tool", [copy, repair, recover, rebind])
+def test_tool_refuses_old_data_unchanged(tool: Callable[[str], object], name: str) -> None:
+    before = stored(name)
+    with pytest.raises(StorageMismatch, match=STEPS):
+        tool(name)
+    assert stored(name) == before
+    assert not Path("sqlite.db").exists()
 
 
-@pytest.mark.parametrize(
-    ("name", "machine", "reason"),
-    [
-        ("bootstrapped", Depot, "entry 2 depends on the code of a Machine"),
-        ("migrated", Depot, "depends on the code of a Machine"),
-        ("shared", Depot, r"both Depot.items\['fig'\] and Depot.items\['alias'\]"),
-        ("voided", Counter, "voids a failed command"),
-    ],
-)
-async def test_log_that_needs_the_old_release_is_refused_unchanged(
-    name: str, machine: Any, reason: str
+@pytest.mark.parametrize("name", OLD)
+def test_old_data_can_be_inspected_and_is_backed_up_as_it_is(name: str) -> None:
+    for command in ("inspect", "verify", "dump"):
+        assert mosaik(["log", command, "sqlite", "--data-dir", name]) == 0
+    backup, _, (log,) = back_up_store("sqlite", Path("backup"), data_dir=Path(name), history=True)
+    _, hard_state, *_, snapshots = stored(name)
+    assert log.hard_state == hard_state
+    assert b"".join(read_snapshot(backup, log)) == snapshots[-1]
+    with pytest.raises(StorageMismatch, match=STEPS):
+        restore_store(backup, check_backup(backup), "sqlite", data_dir=Path("new"))
+    assert not Path("new").exists()
+
+
+@pytest.mark.parametrize("backup", ["opened.backup", "history.backup"])
+async def test_backup_that_starts_at_an_old_snapshot_is_neither_rewound_nor_read(
+    backup: str,
 ) -> None:
-    await assert_refused(name, machine(), reason)
+    with pytest.raises(StorageMismatch, match=STEPS):
+        await restore(Path(backup), Path("new"), OLD_INDEX, dry_run=True)
+    with pytest.raises(StorageMismatch, match=STEPS):
+        StateReader(backup)
 
 
-async def test_commands_are_not_replayed_until_the_decimal_contexts_agree() -> None:
-    with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
-        await assert_refused(
-            "counter", Brittle(), r"rounding of decimal\.getcontext.*DefaultContext"
-        )
-        with patch.object(decimal, "DefaultContext", decimal.getcontext()):
-            async with running("counter", Brittle()) as (_, group):
-                assert await group.query(Counter.Value()) == 2
+async def test_plain_machine_starts_from_its_snapshot_of_0_9() -> None:
+    async with running("counter", Counter()) as (_, group):
+        assert await group.query(Counter.Value()) == 2
 
 
-async def test_log_of_a_built_in_machine_opens_in_any_decimal_context() -> None:
-    with decimal.localcontext(prec=2):
-        async with running("counter", Counter()) as (_, group):
-            assert await group.query(Counter.Value()) == 2
-
-
-async def test_covered_commands_are_pruned_if_the_decimal_contexts_differ() -> None:
-    async with running("new", Brittle()) as (_, group):
-        await group.execute(Counter.Increment(1))
-        await group.snapshot()
-    mark_as_old("new")
-    with decimal.localcontext(prec=2):
-        async with running("new", Brittle()) as (_, group):
-            assert await group.query(Counter.Value()) == 1
-    hard_state, last_pruned, *_ = stored("new")
-    assert last_pruned.index >= hard_state.first_command > 0
-
-
-async def test_refusal_advises_a_reset_of_one_log_and_only_under_a_leader() -> None:
-    await assert_refused("migrated", Depot(), "Only if .* shows a leader .* log reset .*--group")
-
-
-@pytest.mark.parametrize(("name", "machine"), [("depot", Depot), ("counter", Counter)])
-async def test_log_with_corrupt_snapshot_is_neither_pruned_nor_replayed(
-    name: str, machine: Any
+@pytest.mark.parametrize("is_online", [True, False])
+async def test_history_begins_after_a_retained_old_snapshot_and_says_so(
+    is_online: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    corrupt(files(Path(name))[-1])
-    await assert_refused(name, machine(), "its snapshot cannot be used")
-
-
-async def test_new_member_with_fixed_code_does_not_apply_a_voided_command() -> None:
-    async with (
-        running("counter", Counter()) as (network, old),
-        running("new", Counter(), network) as (_, new),
-    ):
-        assert [await each.query(Counter.Value()) for each in (old, new)] == [2, 2]
-
-
-async def test_point_between_a_failed_command_and_its_void_is_refused() -> None:
-    backup = back_up_store("sqlite", Path("backup"), data_dir=Path("voided")).path
-    with pytest.raises(ConfigError, match="--until 3"):
-        await restore(backup, Path("new"), 4)
-    await restore(backup, Path("new"), 3)
-    async with running("new", Counter()) as (_, group):
-        assert await group.query(Counter.Value()) == 1
-
-
-@pytest.mark.slow
-async def test_backup_of_the_old_release_is_restored_to_a_point() -> None:
-    await Operator.restore(
-        "plain.backup",
-        "sqlite",
-        data_dir="new",
-        new_cluster=True,
-        groups=[log.identity.group.hex() for log in check_backup(Path("plain.backup")).logs],
-        until="2100-01-01T00:00Z",
-    )
-    await check_node(Path("keys"), Path("new"), "plain", is_new_cluster=True)
-
-
-async def test_backup_with_history_keeps_the_snapshot_that_an_old_log_needs() -> None:
-    backup, _, (log,) = back_up_store(
-        "sqlite", Path("backup"), data_dir=Path("depot"), history=True
-    )
-    await restore(backup, Path("new"), log.last_id.index - 1)
-    async with running("new", Depot()) as (_, group):
-        assert "plum" in await group.query(Depot.describe())
-
-
-async def test_history_that_starts_at_an_old_snapshot_is_refused_with_a_remedy() -> None:
     async with running("depot", Depot()) as (_, group):
-        await group.snapshot()
-        await group.execute(Depot.add("kiwi"))
-        await group.backup("whole", history=True)
-        await group.backup("newest")
-    with pytest.raises(GroupMismatch, match="without --history"):
-        StateReader("whole").state()
-    assert [each.key for each in StateReader("newest").history("items")] == ["kiwi"]
-
-
-async def test_log_is_searched_only_at_the_first_start() -> None:
-    with patch.object(old_log, "adopt", wraps=old_log.adopt) as adopt:
-        for name in ("counter", "counter", "new", "new"):
-            async with running(name, Counter()):
-                assert adopt.call_count == 1
-
-
-async def test_upgraded_log_opens_after_the_old_release_has_rewritten_its_hard_state() -> None:
+        state = await group.query(Depot.describe())
+        assert "pear" in state
+        await group.backup("online", history=True)
+    assert len(files(Path("depot"))) == 2
+    if not is_online:
+        caplog.clear()
+        back_up_store("sqlite", Path("offline"), data_dir=Path("depot"), history=True)
+    assert "at the next snapshot" in caplog.text
+    backup = Path("online" if is_online else "offline")
+    assert StateReader(backup).first_index == NEW_INDEX
+    with pytest.raises(NotRetained, match=f"from index {NEW_INDEX}"):
+        await restore(backup, Path("new"), NEW_INDEX - 1)
+    await Operator.restore(backup, "sqlite", data_dir="new", new_cluster=True)
     async with running("new", Depot()) as (_, group):
-        await group.execute(Depot.add("kiwi"))
-    mark_as_old("new")
+        assert await group.query(Depot.describe()) == state
+
+
+async def test_retained_old_snapshot_is_deleted_once_the_log_is_pruned_beyond_it() -> None:
+    oldest = files(Path("depot"))[0]
+    async with running("depot", Depot()) as (_, group):
+        for name in "ab":
+            await group.execute(Depot.add(name))
+            await group.snapshot()
+    assert not oldest.exists()
+
+
+async def test_corrupt_snapshot_is_not_replaced_by_a_retained_old_one(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    corrupt(files(Path("depot"))[-1])
+    before = stored("depot")
+    for tool in (copy, recover, rebind):
+        with pytest.raises(StorageMismatch, match=STEPS):
+            tool("depot")
+    repair("depot")
+    assert stored("depot") == before
+    with pytest.raises(GroupTerminated, match="no snapshot can replace"):
+        async with running("depot", Depot()):
+            pass
+    assert "only 0.10.0 can start from it" in caplog.text
+    assert stored("depot")[-2:] == before[-2:]
+
+
+async def test_member_declines_an_old_snapshot_from_a_peer() -> None:
+    backup = Path("opened.backup")
+    (log,) = check_backup(backup).logs
+    assert log.snapshot is not None
+
+    async def blocks() -> AsyncIterator[bytes]:
+        for block in read_snapshot(backup, log):
+            yield block
+
     async with running("new", Depot()) as (_, group):
-        assert "kiwi" in await group.query(Depot.describe())
+        with pytest.raises(StorageMismatch, match=STEPS):
+            await group._running.snapshots.receive(log.snapshot, blocks())
+        await group.execute(Depot.add("kiwi"))
+        assert not group._running.snapshots.require_inventory().valid
 
 
-@pytest.mark.parametrize(
-    ("chunks", "reason"), [([b"\0", b"more"], "an override"), ([b"gone\0"], "attribute 'gone'")]
-)
-def test_conversion_refuses_state_that_it_would_drop(chunks: list[bytes], reason: str) -> None:
-    with pytest.raises(CodecError, match=reason):
-        convert(Depot()._mosaik_runner, iter(chunks), 1)
+async def test_converted_history_may_hold_old_events_until_it_has_dropped_them() -> None:
+    async with running("depot", Depot()) as (_, group):
+        await group.query(Depot.describe())
+        machine: Any = group._running.machine
+        runner = machine._mosaik_runner
+        runner.history.drop_before(3)  # The third and last event of 0.9 remains.
+        assert runner.may_hold_old_events()
+        runner.history.drop_before(4)
+        assert not runner.may_hold_old_events()

@@ -221,12 +221,6 @@ class OpenedLog:
         found = await self._writer.call(partial(log_id_at, self.storage, index))
         return found.checksum if found is not None else 0
 
-    async def prune(self, index: int) -> None:
-        """Prune the log before a core runs on it, and update `recovered`."""
-        await self.call(partial(self.storage.prune_prefix, index))
-        recovered = await self.call(partial(recover, self.storage, self.recovered.peer))
-        self.recovered = replace(recovered, sync_failure=self.recovered.sync_failure)
-
     async def delete(self) -> None:
         if self._store_check is not None:
             await self._writer.call(self._store_check.release)

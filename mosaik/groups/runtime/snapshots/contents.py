@@ -25,9 +25,6 @@ from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
-from mosaik.machines.machine.base import runner_of
-from mosaik.machines.machine.evaluation import old_snapshot
-from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.machines.protocol.isolation import Isolation
 from mosaik.machines.protocol.state_machine import Hasher
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
@@ -48,6 +45,8 @@ _ROW_BYTES: Final = 32
 
 _version_codec: Final[Codec[int]] = PlainCodec(int)
 _rows_codec: Final[Codec[list[SessionState]]] = PlainCodec(list[SessionState], limit=sys.maxsize)
+#: The chunk that precedes those of the state machine.
+END_OF_SESSIONS: Final = _rows_codec.encode([])
 
 
 @contextmanager
@@ -118,7 +117,7 @@ class Capture:
         yield _version_codec.encode(_VERSION)
         if self._sessions:
             yield from map(_rows_codec.encode, self._rows())
-        yield _rows_codec.encode([])
+        yield END_OF_SESSIONS
         for chunk in chain(self._first, self._rest):
             if self._hasher is not None:
                 self._hasher.update(chunk)
@@ -143,8 +142,6 @@ class Restored(NamedTuple):
 
     sessions: list[SessionState]
     size: int
-    #: Whether mosaik 0.9 took it of a `Machine`.
-    is_converted: bool = False
 
 
 class _Feed:
@@ -198,23 +195,7 @@ async def restore(
 ) -> Restored:
     """Restore a machine from a verified snapshot. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
-    runner = runner_of(machine)
-    is_converted = False
-
-    def consume(chunks: Iterable[bytes]) -> None:
-        nonlocal is_converted
-        if runner is None:
-            machine.restore(chunks)
-            return
-        rest = iter(chunks)
-        if (first := next(rest, b"")) == SNAPSHOT_MARK:
-            machine.restore(chain([first], rest))
-        else:
-            old_snapshot.convert(runner, chain([first], rest), snapshot.metadata.machine.version)
-            is_converted = True
-
-    restored = await _read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
-    return restored._replace(is_converted=is_converted)
+    return await _read(machine, archive, snapshot, lambda chunks: run(machine.restore, chunks))
 
 
 async def _read(

@@ -8,8 +8,9 @@ versions of the machine and of mosaik. Every difference is reported. A member is
 *outvoted* if a majority of the voters, and at least two, have one digest and it has another. Each member
 judges only itself; see `mosaik.groups.runtime.fence`.
 
-Emitted events outvote no member. In mosaik 0.9 each member encoded them with its own code, so those that
-remain from that time may differ between healthy members.
+In mosaik 0.9 each member encoded the emitted events with its own code, so those may differ between healthy
+members. Events therefore have their own half of the digest, which does not outvote a member while
+`Internals.may_hold_old_events` is true. Members of 0.10.0 send the same digests, and judge by the state.
 
 Snapshot policies are local, so the members must be brought to take snapshots at the same index. When the
 leader's snapshot is due, it announces its commit index as a *snapshot point*. No member has applied more
@@ -54,6 +55,8 @@ _IDLE_INTERVAL: Final = 600.0
 _PAUSE_FACTOR: Final = 100
 #: A digest has this many bytes for the state, and then as many for the emitted events.
 _HALF: Final = DIGEST_SIZE // 2
+_STATE: Final = slice(_HALF)
+_EVENTS: Final = slice(_HALF, None)
 
 
 class _SplitHasher:
@@ -105,6 +108,9 @@ class StateDigests:
         #: Runs while a due snapshot waits for a point.
         self._timer: asyncio.TimerHandle | None = None
         self._has_timed_out = False
+        #: Whether the state that is being hashed may hold events of 0.9, and the last index that did.
+        self._has_old_events = False
+        self._old_events_index = 0
         self._own: deque[StateDigest] = deque(maxlen=_KEPT)
         self._received: dict[PeerId, deque[StateDigest]] = {}
 
@@ -185,7 +191,9 @@ class StateDigests:
         """Return the hasher for a new snapshot, or None if there is no member to compare it with."""
         if not self._peers() or (state := self._machine.state_digest()) is None:
             return None
-        return _SplitHasher(state, internals_of(self._machine).is_event_chunk)
+        internals = internals_of(self._machine)
+        self._has_old_events = internals.may_hold_old_events()
+        return _SplitHasher(state, internals.is_event_chunk)
 
     def publish(self, last: LogId, digest: bytes) -> None:
         """Send and compare the digest of this node's state after the entry ``last``."""
@@ -193,6 +201,8 @@ class StateDigests:
             return  # It must not help to outvote another member.
         own = StateDigest(last, self._code, Digest.from_bytes(digest))
         _remember(self._own, own)
+        if self._has_old_events:
+            self._old_events_index = last.index
         for bond in self._peers():
             bond.send(own)
         for peer, digests in self._received.items():
@@ -219,18 +229,22 @@ class StateDigests:
         self._received.pop(bond.remote, None)
 
     def _judge(self, own: StateDigest) -> None:
+        events_count = own.last.index > self._old_events_index
+        if self._is_outvoted(own, _STATE) or (events_count and self._is_outvoted(own, _EVENTS)):
+            self.on_outvoted(own.last.index)
+
+    def _is_outvoted(self, own: StateDigest, half: slice) -> bool:
         view = self._port.view
         voters = view.configuration.voters if view is not None else ()
         against = Counter(
-            theirs.digest[:_HALF]
+            theirs.digest[half]
             for peer in {PeerId.from_bytes(voter.peer) for voter in voters}
             for theirs in self._received.get(peer, ())
             if (theirs.last, theirs.code) == (own.last, own.code)
         )
-        del against[own.digest[:_HALF]]
+        del against[own.digest[half]]
         # A sole voter against a learner does not show which of them is wrong.
-        if max(against.values(), default=0) > max(len(voters) // 2, 1):
-            self.on_outvoted(own.last.index)
+        return max(against.values(), default=0) > max(len(voters) // 2, 1)
 
     def _compare(self, own: StateDigest, peer: PeerId, theirs: StateDigest) -> None:
         if own.last != theirs.last or own.code != theirs.code:

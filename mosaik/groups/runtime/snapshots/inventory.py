@@ -13,18 +13,25 @@ The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept 
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
 With ``history``, `Retention` has less pruned, and every snapshot within that history is kept.
+
+A retained snapshot of mosaik 0.9 is not valid, so nothing starts from it. Its file stays until the log is
+pruned beyond it, because 0.10.0 could still recover from it.
 """
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
-from mosaik.errors import CorruptEntry
+from mosaik.errors import CorruptEntry, InvalidSnapshot, SnapshotUnavailable
+from mosaik.groups.runtime.old_data import is_old_snapshot, old_data_error
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
+
+log = logging.getLogger("mosaik.groups")
 
 #: The bytes of log that are retained for a member that is catching up. The limit is higher if
 #: `_HELD_INTERVALS` intervals between snapshots take more.
@@ -48,6 +55,7 @@ class Inventory:
         checksum_at: Returns the checksum of the log's entry at an index, or 0 if it has none.
         on_changed: Called when more may be pruned or deleted.
         clusters: The clusters whose files may be deleted. The inventory adds those of this log.
+        snapshot_mark: That of the machine's `Internals`.
 
     Attributes:
         recorded: The snapshot that the log durably records.
@@ -67,7 +75,11 @@ class Inventory:
         checksum_at: Callable[[int], Awaitable[int]],
         on_changed: Callable[[], None],
         clusters: set[bytes] | None = None,
+        snapshot_mark: bytes = b"",
     ) -> None:
+        self._snapshot_mark = snapshot_mark
+        #: The retained snapshots that mosaik 0.9 took.
+        self._old: list[SnapshotRef] = []
         self.archive: Final = archive
         self._policy = policy
         self._checksum_at = checksum_at
@@ -99,6 +111,7 @@ class Inventory:
     def update(self, recorded: SnapshotRef | None, pruned_index: int) -> None:
         if recorded is None:  # The log is new or was erased.
             self.valid = []
+            self._old = []
             self._marks.clear()
             self.pruning_to = self.history_start = 0
         elif recorded != self.recorded:
@@ -107,6 +120,7 @@ class Inventory:
         self.recorded, self.pruned_index = recorded, pruned_index
         self._pending = [each for each in self._pending if self._may_be_recorded(each)]
         self.valid = [each for each in self.valid if index_of(each) >= pruned_index]
+        self._old = [each for each in self._old if index_of(each) >= pruned_index]
         while self._marks and self._marks[0][0] <= pruned_index:
             self._marks.popleft()
         self.has_garbage = True
@@ -204,9 +218,30 @@ class Inventory:
         for snapshot in found:
             is_continued = await self._is_continued(snapshot) or snapshot == self.recorded
             if is_continued and index_of(snapshot) not in map(index_of, self.valid):
-                self._add_valid(snapshot)
+                try:
+                    await self._add_found(snapshot)
+                except (InvalidSnapshot, SnapshotUnavailable) as error:
+                    errors.append(error)
         self.has_garbage = True
         return errors
+
+    async def _add_found(self, snapshot: SnapshotRef) -> None:
+        if not await is_old_snapshot(self.archive, snapshot, self._snapshot_mark):
+            self._add_valid(snapshot)
+        elif snapshot not in self._old:
+            self._old.append(snapshot)
+            log.warning(
+                "%s: mosaik 0.9 wrote the snapshot %s, and only 0.10.0 can start from it. History, "
+                "backups and restores begin at the next snapshot",
+                self.archive.store.url,
+                snapshot.name,
+            )
+
+    async def refuse_old(self, snapshot: SnapshotRef) -> None:
+        """Raise `StorageMismatch` if mosaik 0.9 took this stored snapshot."""
+        if await is_old_snapshot(self.archive, snapshot, self._snapshot_mark):
+            self.has_garbage = True  # It may be a download.
+            raise old_data_error(f"the snapshot at index {index_of(snapshot)}")
 
     async def _is_continued(self, snapshot: SnapshotRef) -> bool:
         """Return True if the snapshot is of this log's committed entries and the rest is unpruned."""
@@ -268,5 +303,5 @@ class Inventory:
                 or index_of(each) + 1 == retain_index
             ]
             recorded = [] if self.recorded is None else [self.recorded]
-            needed = [*recorded, *self.valid, *self._pending, *self._pinned]
+            needed = [*recorded, *self.valid, *self._pending, *self._pinned, *self._old]
             await self.archive.retain(needed, self._clusters)

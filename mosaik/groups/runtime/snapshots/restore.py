@@ -155,6 +155,7 @@ class Restorer:
         self._code.require(snapshot.metadata.machine, where)
         try:
             await inventory.archive.verify(snapshot)
+            await inventory.refuse_old(snapshot)
             restored = await contents.restore(
                 self._machine, inventory.archive, snapshot, self._port.isolation
             )

@@ -122,6 +122,8 @@ class Runner:
         self._in_force = self._workspace
         self.rows = Rows()
         self.history: Final = EventHistory()
+        #: No event after this revision is of mosaik 0.9.
+        self._old_events_revision = 0
         self.current: Final = _Current()
         self.settings: Final = SettingsGuard(machine, definition.state.attributes)
         #: Lets any thread fork the applied rows between two entries.
@@ -484,6 +486,7 @@ class Runner:
         self.discard_staged()
         self._plain.clear()
         self.history.clear()
+        self._old_events_revision = 0
         with self._changing:
             old, self.rows = self.rows, Rows()
         old.clear()
@@ -509,6 +512,14 @@ class Runner:
         rows = Rows()
         rows.restore(restore_events(self.history, remaining))
         self.rows = rows
+        # A snapshot does not say where its events came from. But the conversion of 0.9's data always
+        # defined this row, which otherwise only a migration does.
+        if MIGRATED in rows.heads:
+            self._old_events_revision = self.history.revision
+
+    def may_hold_old_events(self) -> bool:
+        """Return True while the history has restored events that may be of mosaik 0.9."""
+        return self.history.compacted < self._old_events_revision
 
 
 def _too_large(size: int, room: int) -> CodecError:

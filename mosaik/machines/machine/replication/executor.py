@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from mosaik.errors import ApplyError, InternalError, VersionNotInForce
+from mosaik.errors import InternalError, VersionNotInForce
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.columns import Commands
@@ -102,10 +102,4 @@ class EffectsExecutor(ReplicaExecutor):
         return results
 
     def _refuse_missing(self, index: int) -> bytes:
-        if self._effects[index - self._first] is not None:
-            raise InternalError(f"the leader did not run the command at index {index}")
-        raise ApplyError(
-            f"entry {index} is a command of mosaik 0.9, which this release does not run again. "
-            "Start the node with 0.9, and take a snapshot after the last command",
-            index=index,
-        )
+        raise InternalError(f"the leader did not run the command at index {index}")

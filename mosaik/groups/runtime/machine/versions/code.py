@@ -13,7 +13,6 @@ from mosaik.errors import (
 )
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of
-from mosaik.primitives.hard_state import LOG_FORMAT
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
     MachineRecord,
@@ -159,9 +158,7 @@ async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
     recovered = opened.recovered
     index = recovered.hard_state.bootstrapped
     if recovered.snapshot is not None:
-        mismatch = code.require(recovered.snapshot.metadata.machine, "in this node's snapshot")
-        if mismatch is not None and recovered.hard_state.log_format < LOG_FORMAT:
-            raise mismatch  # This code would convert the snapshot of 0.9 to other rows.
+        code.require(recovered.snapshot.metadata.machine, "in this node's snapshot")
     elif code.payload(code.version) and 0 < index <= recovered.last_id.index:
         with suppress(CorruptEntry):  # The replay finds it too, and has it repaired.
             entry = await opened.call(lambda: opened.storage.get(index))
