@@ -13,7 +13,7 @@ from mosaik.errors import MosaikError
 from mosaik.storage import StorageURL, skip_mosaik_tables
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.backends.sql.postgres import postgresql
-from mosaik.storage.backends.sql.schema import metadata, version_table_name
+from mosaik.storage.backends.sql_tables.schema import metadata, version_table_name
 from mosaik.storage.server_url import SERVERS, normalize
 from mosaik.storage.url import read_options
 

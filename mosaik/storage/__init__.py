@@ -22,9 +22,9 @@ guarantees.
 
 from mosaik.storage.autogenerate import skip_mosaik_tables
 from mosaik.storage.backends.lmdb.store import LmdbLogStore
-from mosaik.storage.backends.memory import InMemoryLogStore
+from mosaik.storage.backends.memory.store import InMemoryLogStore
 from mosaik.storage.backends.rocksdb.store import RocksDbLogStore
-from mosaik.storage.backends.sql.sqlite_store import SqliteLogStore
+from mosaik.storage.backends.sqlite.store import SqliteLogStore
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.engine import SEGMENT_SIZE, Change, Engine, Layout, Location
 from mosaik.storage.plugin import EnginePlugin

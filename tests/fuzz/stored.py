@@ -48,7 +48,7 @@ from mosaik.primitives.session_header import (
     wrap,
 )
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
-from mosaik.storage.backends.sql import sqlite_wal
+from mosaik.storage.backends.sqlite import wal as sqlite_wal
 from mosaik.storage.backup import format as backup
 from mosaik.storage.backup.format import LogHeader
 from mosaik.storage.contract import LogIdentity
@@ -466,7 +466,7 @@ TARGETS: Final = {
     "engines": Target(
         wals,
         (wal, wal_resealed, rocksdb_wal.find_break),
-        ("mosaik.storage.backends.sql.sqlite_wal", "mosaik.storage.backends.rocksdb.wal"),
+        ("mosaik.storage.backends.sqlite.wal", "mosaik.storage.backends.rocksdb.wal"),
     ),
     "backup": Target(
         backups,

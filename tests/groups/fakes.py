@@ -22,7 +22,7 @@ from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.storage import GroupLog, Store
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.contract import Capability, Description, LogIdentity
 from mosaik.storage.store.ownership import claim
 from mosaik.storage.store.state import LogSlot

@@ -14,7 +14,7 @@ from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.run import Run
 from mosaik.storage import Change, Description, LogIdentity
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.engine import Layout
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.open import SidecarFiles, open_engine_store

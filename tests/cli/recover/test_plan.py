@@ -33,7 +33,7 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import Cursor
 from mosaik.storage import Store, open_storage
-from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.backends.sqlite.engine import SqliteEngine
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.store import EngineStore

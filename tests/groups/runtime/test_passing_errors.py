@@ -17,7 +17,7 @@ import pytest
 from mosaik.errors import InvalidTicket, SnapshotUnavailable
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.snapshots import restore
-from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.backends.sqlite.engine import SqliteEngine
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from mosaik.tickets.validator import validate_ticket
 from tests.groups.fakes import World

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.backends.sqlite.engine import SqliteEngine
 from mosaik.storage.backup import file as backup_file
 from mosaik.storage.snapshots import file, stalls
 from tests.groups.runtime.snapshots.harness import ONE, FlakyStore, Gate, Probe, running

@@ -14,7 +14,7 @@ from mosaik.errors import Offline, QueryOffline
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.requests import forwarding, queue, reads
 from mosaik.machines import Counter
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.engine import Change
 from tests.groups.fakes import KEY, FakeStore, World, fast
 from tests.groups.runtime.requests.pipeline_harness import PipelineHarness

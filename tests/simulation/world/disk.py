@@ -25,7 +25,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.contract import Capability, Description
 from mosaik.storage.engine import Change
 from mosaik.storage.store.format.metadata import STORE_KEY

@@ -13,7 +13,7 @@ from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Batch, SqliteLogStore, open_existing, open_storage
 from mosaik.storage.adapter.plugin import instance_url
-from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.backends.sqlite.engine import SqliteEngine
 from tests.storage.adapter.test_log_stores import append
 from tests.storage.support import PEER, entries, identity
 

@@ -18,7 +18,7 @@ OpenEngine = Callable[[Path], Engine]
 
 
 def _sqlite(path: Path) -> Engine:
-    from mosaik.storage.backends.sql.sqlite import SqliteEngine
+    from mosaik.storage.backends.sqlite.engine import SqliteEngine
 
     return SqliteEngine(path / "store.db", "test")
 

@@ -11,7 +11,7 @@ import pytest
 from mosaik.errors import StorageFull, StorageUnavailable
 from mosaik.storage import Capability, Change, open_storage
 from mosaik.storage.backends.lmdb.engine import LmdbEngine, LmdbOptions
-from mosaik.storage.backends.sql import sqlite
+from mosaik.storage.backends.sqlite import engine as sqlite
 from mosaik.storage.guarantees import WITHOUT_SYNC
 from mosaik.storage.store.format import sync_failure
 from tests.platforms import needs_posix

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from mosaik.errors import CorruptEntry, StorageFull
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import open_storage
-from mosaik.storage.backends.sql.sqlite_wal import SavedWal
+from mosaik.storage.backends.sqlite.wal import SavedWal
 from mosaik.storage.registry import open_existing
 from mosaik.storage.store import crash_recovery
 from tests.storage.stores import ROOT, child, place_of, require, url_of

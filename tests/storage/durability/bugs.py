@@ -18,7 +18,7 @@ __all__ = ["plant"]
 
 def _engine(name: str) -> Any:
     if name == "sqlite":
-        from mosaik.storage.backends.sql.sqlite import SqliteEngine
+        from mosaik.storage.backends.sqlite.engine import SqliteEngine
 
         return SqliteEngine
     if name == "lmdb":
@@ -52,7 +52,7 @@ def _forgets_directories(name: str, _: Path) -> None:
 
     modules: list[Any] = [fs, watermark]
     if name == "sqlite":
-        from mosaik.storage.backends.sql import sqlite
+        from mosaik.storage.backends.sqlite import engine as sqlite
 
         modules.append(sqlite)
     elif name == "lmdb":

@@ -29,7 +29,7 @@ from mosaik.primitives.membership import (
 )
 from mosaik.primitives.position import Cursor
 from mosaik.storage import GroupLog, LogIdentity, Store, open_storage
-from mosaik.storage.backends.sql import schema
+from mosaik.storage.backends.sql_tables import schema
 from tests.golden import RELEASE
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
 

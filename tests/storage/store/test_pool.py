@@ -18,7 +18,7 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage import EnginePlugin, Location, StorageURL, Store
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.store.open import open_engine_store
 from mosaik.storage.store.pool import share
 from mosaik.storage.store.store import EngineStore

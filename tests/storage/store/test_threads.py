@@ -12,7 +12,7 @@ import pytest
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import Change
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.store.open import open_engine_store
 from mosaik.storage.store.store import EngineStore
 from tests.storage.support import PEER, end_of, entries, identity

@@ -13,7 +13,7 @@ import pytest
 from mosaik.errors import ConfigError, StorageFull, StoragePoisoned
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.storage import GroupLog, open_storage
-from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.backends.sqlite.engine import SqliteEngine
 from mosaik.testing.faults import FAULTS_FILE, DiskFaults, read_faults, write_faults
 from mosaik.testing.faults import switched as wrapper
 from mosaik.testing.processes.node import NodeDisk

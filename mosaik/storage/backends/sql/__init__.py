@@ -1,5 +1,5 @@
-"""The SQL backends: SQLite in a local file, and PostgreSQL and MariaDB on a database server.
+"""The backends on an SQL server: PostgreSQL and MariaDB.
 
-All three share the tables in `schema`. The two server backends share one engine, in `server`, and
-differ only in their `Dialect`.
+They share one engine, in `server`, and differ only in their `Dialect`. Their tables are those of
+SQLite, in `mosaik.storage.backends.sql_tables`.
 """

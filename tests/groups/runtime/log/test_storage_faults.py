@@ -34,7 +34,7 @@ from mosaik.groups.runtime.log.io import LogIO
 from mosaik.machines import Counter
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import LogIdentity
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.store.state import LogSlot
 from tests.groups.fakes import KEY, FakeNode, FakeStore, World, fast
 from tests.groups.test_group import CounterGroup, close_all, join, settle

@@ -14,7 +14,7 @@ from mosaik.errors import StorageFull
 from mosaik.machines import ApplyContext, Counter, StateMachine
 from mosaik.storage import Change
 from mosaik.storage.backends.free_space import segment_bytes
-from mosaik.storage.backends.sql.sqlite import SqliteEngine
+from mosaik.storage.backends.sqlite.engine import SqliteEngine
 from tests.groups.fakes import KEY, FakeNode, World, fast
 from tests.groups.runtime.snapshots.harness import AnyGroup, files, pruned_index, running
 from tests.waiting import until

@@ -27,7 +27,7 @@ from alembic.migration import MigrationContext
 from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError
 
-from mosaik.storage.backends.sql import schema
+from mosaik.storage.backends.sql_tables import schema
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 
 PAGE = DOCS / "how-to" / "share-a-database.md"

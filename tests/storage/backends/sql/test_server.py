@@ -32,15 +32,15 @@ pytest.importorskip("pymysql")
 
 from sqlalchemy.exc import DBAPIError
 
-from mosaik.storage.backends.sql import schema
 from mosaik.storage.backends.sql import server as sql_server
 from mosaik.storage.backends.sql.mariadb import MariaDBDialect
 from mosaik.storage.backends.sql.postgres import PostgresDialect
 from mosaik.storage.backends.sql.server import ServerEngine
+from mosaik.storage.backends.sql_tables import schema
 from mosaik.storage.store import pool
 from mosaik.storage.store.store import EngineStore
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
-from tests.storage.backends.sql.test_schema import add_revision
+from tests.storage.backends.sql_tables.test_schema import add_revision
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from mosaik.errors import InvalidBatch
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import Change, LogIdentity
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 from mosaik.storage.store import store as store_module
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.store import EngineStore

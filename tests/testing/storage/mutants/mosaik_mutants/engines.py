@@ -14,7 +14,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from mosaik.storage import Capability, Change, Description
-from mosaik.storage.backends.memory import MemoryEngine
+from mosaik.storage.backends.memory.engine import MemoryEngine
 
 from .journal import JournalEngine, frame, plugin_for
 

@@ -13,7 +13,7 @@ SQLite syncs its write-ahead log (WAL) on every commit only with ``synchronous=F
 sets that and ``journal_mode=WAL``, and reads both back. After a crash, the WAL's content may be
 only in the page cache. So the engine checkpoints it into the database file, which rewrites and
 syncs it, before anything is served. Frames that the checkpoint would drop are saved first; see
-`mosaik.storage.backends.sql.sqlite_wal`.
+`mosaik.storage.backends.sqlite.wal`.
 
 When the WAL has grown large, the next commit checkpoints it. SQLite's automatic checkpoints are
 disabled, because they hide write and sync errors.
@@ -42,8 +42,8 @@ from mosaik._system.files import open_file
 from mosaik._system.syncs import NEEDS_FULL_SYNC, rewrite_and_sync, sync_directory
 from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
-from mosaik.storage.backends.sql.appends import ROWS_PER_INSERT, appended_rows
-from mosaik.storage.backends.sql.sqlite_wal import SavedWal, require_database
+from mosaik.storage.backends.sql_tables.appends import ROWS_PER_INSERT, appended_rows
+from mosaik.storage.backends.sqlite.wal import SavedWal, require_database
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.guarantees import WITH_SYNC, WITHOUT_SYNC
@@ -397,7 +397,7 @@ def _migrate(driver: sqlite3.Connection, url: str) -> None:
     try:
         from sqlalchemy import StaticPool, create_engine
 
-        from mosaik.storage.backends.sql import schema
+        from mosaik.storage.backends.sql_tables import schema
 
         engine = create_engine("sqlite+pysqlite://", creator=lambda: driver, poolclass=StaticPool)
         with engine.begin() as connection:
@@ -448,7 +448,7 @@ def _connect(location: Location, _options: SqliteOptions) -> SqliteEngine:
     return SqliteEngine(location.path, location.url.text())
 
 
-sqlite: Final = EnginePlugin(
+plugin: Final = EnginePlugin(
     "sqlite",
     SqliteOptions,
     _connect,

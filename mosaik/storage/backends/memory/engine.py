@@ -6,32 +6,13 @@ group as a new, volatile replica.
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
-from contextlib import ExitStack
 from typing import Final
 
 import msgspec
 
-from mosaik.storage.adapter.builtin import LogStore
 from mosaik.storage.contract import Description
-from mosaik.storage.engine import Change, Engine, Layout, Location
+from mosaik.storage.engine import Change, Layout, Location
 from mosaik.storage.plugin import EnginePlugin
-from mosaik.storage.protocol import C_contra
-from mosaik.storage.url import StorageURL
-
-
-class InMemoryLogStore(LogStore[C_contra]):
-    """A volatile `Storage`, the same as ``"memory"``. It is the default if no storage is configured."""
-
-    durable: bool = False
-    _plugin = "mosaik.storage.backends.memory:plugin"
-
-    def __init__(self) -> None:
-        super().__init__(StorageURL(scheme="memory"))
-
-    def _connect(self, resources: ExitStack) -> Engine:
-        engine = MemoryEngine()
-        resources.callback(engine.close)
-        return engine
 
 
 class MemoryOptions(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ import pytest
 
 from mosaik.errors import StorageMismatch, StorageUnavailable
 from mosaik.storage import Store, open_storage
-from mosaik.storage.backends.sql import sqlite
+from mosaik.storage.backends.sqlite import engine as sqlite
 from tests.storage.stores import ROOT, place_of, require, url_of
 from tests.storage.support import PEER, entries, identity
 
@@ -47,7 +47,7 @@ def _sqlite() -> None:
 
 def add_revision(scratch: Path, monkeypatch: pytest.MonkeyPatch, script: str = REVISION) -> None:
     """Make this process a future mosaik with one more revision."""
-    from mosaik.storage.backends.sql import schema
+    from mosaik.storage.backends.sql_tables import schema
 
     scripts = scratch / "migrations"
     if not scripts.exists():
@@ -120,7 +120,7 @@ def test_open_refuses_newer_database_without_changing_it(
 def test_planted_bug_that_ignores_the_revision_is_caught(
     tmp_path: Path, upgrade: Upgrade, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from mosaik.storage.backends.sql import schema
+    from mosaik.storage.backends.sql_tables import schema
 
     upgrade()
     fill(tmp_path)
@@ -213,7 +213,7 @@ def assert_schemas_are_equal(scratch: Path) -> None:
     from alembic.config import Config
     from sqlalchemy import create_engine
 
-    from mosaik.storage.backends.sql import schema
+    from mosaik.storage.backends.sql_tables import schema
 
     made, migrated = scratch / "made.db", scratch / "migrated.db"
     engine = create_engine(f"sqlite:///{made}")
@@ -247,7 +247,7 @@ def test_planted_migration_without_matching_table_definition_is_caught(
 
 
 def test_revisions_list_matches_the_migration_scripts() -> None:
-    from mosaik.storage.backends.sql import schema
+    from mosaik.storage.backends.sql_tables import schema
 
     scripts = sorted((schema.migrations() / "versions").glob("*.py"))
     assert tuple(path.name.partition("_")[0] for path in scripts) == schema.REVISIONS
@@ -258,7 +258,7 @@ def test_revisions_list_matches_the_migration_scripts() -> None:
 LOADED = """
 import sys
 from pathlib import Path
-from tests.storage.backends.sql.test_schema import open_here
+from tests.storage.backends.sql_tables.test_schema import open_here
 open_here(Path(sys.argv[1])).close()
 print(sorted({name.partition(".")[0] for name in sys.modules} & {"alembic", "sqlalchemy", "mako"}))
 """
@@ -287,7 +287,8 @@ def test_sqlalchemy_and_alembic_are_imported_only_for_a_migration(
     scripts = tmp_path / "migrations"
     future_version = (
         "from pathlib import Path\n"
-        "from mosaik.storage.backends.sql import schema, sqlite\n"
+        "from mosaik.storage.backends.sql_tables import schema\n"
+        "from mosaik.storage.backends.sqlite import engine as sqlite\n"
         f"sqlite._REVISION = {NEW!r}\n"
         f"schema.REVISIONS = {(OLD, NEW)}\n"
         f"schema.migrations = lambda: Path({str(scripts)!r})\n"

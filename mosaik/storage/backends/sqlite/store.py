@@ -16,7 +16,7 @@ class SqliteLogStore(LogStore[C_contra]):
         ConfigError: ``path`` is empty or is a URL.
     """
 
-    _plugin = "mosaik.storage.backends.sql.sqlite:sqlite"
+    _plugin = "mosaik.storage.backends.sqlite.engine:plugin"
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         super().__init__(file_url("sqlite", path))

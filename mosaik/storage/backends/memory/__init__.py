@@ -1,0 +1,1 @@
+"""The in-memory backend: an engine that keeps nothing when the process ends."""

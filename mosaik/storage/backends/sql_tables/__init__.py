@@ -1,0 +1,1 @@
+"""What SQLite shares with the SQL servers: the tables, and the rows that a usual commit appends."""
