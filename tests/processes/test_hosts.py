@@ -122,3 +122,9 @@ def test_cleanup_ignores_unrelated_namespaces(
     monkeypatch.setattr(hosts_module, "_ip", ip)
     hosts_module._delete_leftovers()
     assert deleted == [f"mosaik-{gone.pid}-1-2"]
+
+
+def test_hanging_tool_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hosts_module, "_TOOL_TIMEOUT", 0.1)
+    with pytest.raises(ConfigError, match=r"timed out.*a remedy"):
+        hosts_module.run_tool("sleep", "5", hint="a remedy")

@@ -17,7 +17,7 @@ from mosaik.testing import ContainerServer, postgres_server
 from mosaik.testing.servers import postgres
 from mosaik.testing.storage import BackendInContainer, RuleOutcome
 from tests.docs.pages import DOCS, files
-from tests.processes.test_containers import fake_docker
+from tests.testing.fake_docker import fake_docker
 from tests.testing.storage.test_servers import run
 
 __all__ = ["fake_docker"]

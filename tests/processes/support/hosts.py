@@ -1,4 +1,4 @@
-"""A cluster whose nodes each run on a host of their own: a container or a network namespace."""
+"""A cluster whose nodes each run on a host of their own, such as a network namespace."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Host(Protocol):
 
 
 class RemoteProcess(Process):
-    """A process that its command only launches elsewhere, as `docker exec` does. `kill` signals it."""
+    """A process that its command only launches on another host. `kill` signals it."""
 
     def __init__(
         self, command: Sequence[str], *, log: Path, kill: Callable[[int, signal.Signals], None]

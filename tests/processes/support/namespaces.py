@@ -10,6 +10,7 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -19,7 +20,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from mosaik.errors import ConfigError
-from tests.processes.support.container import PORT, run_tool
 
 if TYPE_CHECKING:
     from mosaik.testing.processes.node import ClusterNode
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 #: The subnet exists only inside the namespaces, so it cannot conflict with a real network.
 _NETWORK: Final = "10.231.77"
+_PORT: Final = 4433
+#: Seconds that an external command may take.
+_TOOL_TIMEOUT: Final = 30.0
 #: The directory in which `ip` lists the namespaces.
 _NAMESPACES: Final = Path("/run/netns")
 #: Matches the namespaces that this module creates, and captures the creator's process id.
@@ -75,7 +78,7 @@ class NetworkNamespaces(Sequence[NetworkNamespace]):
         prefix = f"mosaik-{os.getpid()}-{next(_serial)}"
         self._switch: Final = f"{prefix}-switch"
         self._hosts: Final = [
-            NetworkNamespace(f"{prefix}-{each}", f"{_NETWORK}.{each}:{PORT}")
+            NetworkNamespace(f"{prefix}-{each}", f"{_NETWORK}.{each}:{_PORT}")
             for each in range(1, number + 1)
         ]
         self._cleanup = ExitStack()
@@ -150,3 +153,23 @@ def _ip(*arguments: str) -> None:
         *arguments,
         hint="network namespaces need root, and a kernel (or container) that allows them",
     )
+
+
+def run_tool(*command: str, hint: str) -> str:
+    """Run an external command and return its standard output. An error ends with the remedy `hint`."""
+    try:
+        result = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=_TOOL_TIMEOUT,
+        )
+    except FileNotFoundError as error:
+        raise ConfigError(f"command `{command[0]}` not found; {hint}") from error
+    except subprocess.TimeoutExpired as error:
+        raise ConfigError(f"{error}; {hint}") from error
+    if result.returncode != 0:
+        raise ConfigError(f"`{' '.join(command)}` failed: {result.stderr.strip()}; {hint}")
+    return result.stdout
