@@ -15,6 +15,11 @@ MAX_MACHINE_VERSION: Final = 1000
 ROW_SCHEMA: Final = "#"
 #: Starts those names of `MachineRecord.defaults` that hold a default itself. No member compares them.
 _DEFAULT_ROWS: Final = "="
+#: The path of `MachineRecord.types` that holds the group's protocol version. mosaik 0.10 ignores such a
+#: path but keeps it, whereas its snapshots would drop a new field.
+_PROTOCOL: Final = "%protocol"
+#: The protocol version of a record that names none, which is that of mosaik 0.10.
+_UNRECORDED_PROTOCOL: Final = 5
 _MAX_RECORD_BYTES: Final = 256 * 1024
 _MAX_DEFAULTS_BYTES: Final = 16 * 1024
 #: The most bytes that MessagePack adds for one more item of a `Schema`.
@@ -31,7 +36,8 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
 
     `version`, with its command `schema`, is in force from this entry on. `signature` is that of the machine
     that wrote the record: after a rebind to another machine, the schema no longer applies. `defaults` are the
-    items of `Internals.state_defaults` and `with_default_rows`, and `types` those of `Internals.state_types`.
+    items of `Internals.state_defaults` and `with_default_rows`, and `types` those of `Internals.state_types`
+    and `with_protocol`.
     """
 
     version: MachineVersion = 1
@@ -76,6 +82,19 @@ def default_rows_of(record: MachineRecord) -> dict[str, bytes]:
         for path, text in record.defaults
         if path.startswith(_DEFAULT_ROWS)
     }
+
+
+def with_protocol(record: MachineRecord, protocol: int) -> MachineRecord:
+    """Add that every member speaks a version of the bond protocol."""
+    if protocol == protocol_of(record):
+        return record
+    types = {**dict(record.types), _PROTOCOL: str(protocol)}
+    return msgspec.structs.replace(record, types=tuple(types.items()))
+
+
+def protocol_of(record: MachineRecord) -> int:
+    """Return what `with_protocol` has added."""
+    return int(dict(record.types).get(_PROTOCOL, _UNRECORDED_PROTOCOL))
 
 
 def describe_difference(

@@ -4,8 +4,9 @@ Each end of a handshake states the range of versions that it speaks, and both us
 common. Handshake frames only ever gain fields at their end, which older nodes skip, so any two nodes
 can read each other's range.
 
-A new message needs a new version, because an unknown message ends the bond. See
-``docs/reference/compatibility.md``.
+A new message needs a new version, because an unknown message ends the bond. So does a new form of log
+entry, which waits until the whole group speaks that version; see
+`mosaik.groups.runtime.machine.versions.protocol`. ``docs/reference/compatibility.md`` has the rules.
 """
 
 from __future__ import annotations
@@ -33,5 +34,7 @@ class VersionRange(NamedTuple):
 
 #: The range of a peer that states none.
 FIRST: Final = VersionRange(1, 1)
-#: The range of this release. Versions 1, 2 and 4 were never released.
-SUPPORTED: Final = VersionRange(5, 5)
+#: The version of mosaik 0.11. It has the messages of 0.10, whose members cannot apply all its entries.
+PROTOCOL_0_11: Final = 6
+#: The range of this release. Versions 1, 2 and 4 were never released, and 0.10 speaks 5.
+SUPPORTED: Final = VersionRange(5, PROTOCOL_0_11)

@@ -43,7 +43,7 @@ async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
     groups = [join_speaking(old, VersionRange(1, 2)), join(new)]
     await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
     assert f"{old.peer.short} speaks 1 to 2" in caplog.text
-    assert f"{new.peer.short} speaks 5 to 5" in caplog.text
+    assert f"{new.peer.short} speaks 5 to 6" in caplog.text
     assert f"upgrade mosaik on {old.peer.short}" in caplog.text
     for group in groups:
         assert group.bonds().is_empty

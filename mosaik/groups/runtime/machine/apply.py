@@ -46,7 +46,7 @@ from mosaik.machines.protocol.isolation import Isolation
 from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine
 from mosaik.primitives.entry import HEADER_SIZE, Entry
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
-from mosaik.primitives.machine_record import MachineRecord, machine_record_of
+from mosaik.primitives.machine_record import MachineRecord, machine_record_of, protocol_of
 from mosaik.primitives.position import Cursor
 
 log = logging.getLogger("mosaik.groups")
@@ -135,6 +135,8 @@ class Applier:
         self._metadata = SnapshotMetadata()
         self.version = self._metadata.machine.version
         """The machine version in force after the last applied entry."""
+        self.protocol = protocol_of(self._metadata.machine)
+        """The recorded protocol version of the group. No entry's meaning may depend on it."""
         self.applied_bytes = 0
         """The total size of the entries that this applier has applied. It never decreases."""
         self.is_suspended = False
@@ -213,6 +215,7 @@ class Applier:
         self._term, self.applied, self.checksum = last
         self._metadata, self._time_ms = metadata, metadata.time_ms
         self.version = metadata.machine.version
+        self.protocol = protocol_of(metadata.machine)
         self._adopt(metadata.machine, last.index)
         self.sessions.load(sessions, limits_after(metadata))
 
@@ -318,6 +321,7 @@ class Applier:
         self._buffer.popleft()
         self._metadata = metadata
         self.version = self._metadata.machine.version
+        self.protocol = protocol_of(metadata.machine)
         self._update_prepared()
         self.applied_bytes += len(entry.sealed)
         self.applied, self.checksum = entry.index, entry.checksum

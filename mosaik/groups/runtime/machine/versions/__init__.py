@@ -11,6 +11,7 @@ A record takes effect when it is *applied*, so it is never lost by a truncation.
 checks that the local code implements it (`MachineCode`), and then migrates a `StateMachine`. A `Machine` is
 migrated by the leader alone; see `mosaik.machines.machine.replication.leader.migration`.
 
+* `protocol` tells which release of mosaik all members have. The same records hold that.
 * `activation` decides when the leader appends a record, and keeps requests that are too new out of the log.
 * `code` compares the log's records with this node's code.
 """

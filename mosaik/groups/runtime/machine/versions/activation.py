@@ -14,6 +14,8 @@ members join and restart, so the leader decides again at its end.
 The leader proposes only when it has applied everything that earlier leaders committed, and has one
 proposal outstanding at most. A duplicate would be harmless, because the version never decreases.
 
+The group's `protocol` version is recorded by the same entries, under the same rules.
+
 **Requests.** A call of `Group.upgrade` repeats its request, and the leader answers each with its progress.
 After a failed migration, only a call that the leader has not seen before starts another.
 
@@ -39,11 +41,13 @@ from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Upgrade
+from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import PeerId
+from mosaik.primitives.machine_record import machine_record_codec, with_protocol
 from mosaik.primitives.session_header import SessionOp, unwrap
 
 log = logging.getLogger("mosaik.groups")
@@ -122,6 +126,7 @@ class Activation:
         self._gate = gate
         self._code = applier.code
         self._bonds = port.bonds
+        self.protocol: Final = GroupProtocol(port, applier)
         self._is_safe_mode = port.config.consensus.safe_mode
         auto_upgrade = port.config.consensus.auto_upgrade and not self._is_safe_mode
         self._own = MachineInfo(self._code.version, auto_upgrade=auto_upgrade)
@@ -133,13 +138,15 @@ class Activation:
         )
         #: The cluster and term in which this node has proposed a version, and that version.
         self._proposed = (b"", 0, 0)
+        #: The protocol version in that proposal.
+        self._proposed_protocol = 0
         self._was_refused = False
         self._failure: MigrationFailure | None = None
         self._seen_calls: deque[bytes] = deque(maxlen=_MAX_CALLS)
         self.replies: Final[dict[bytes, UpgradeReply | None]] = {}
         """The reply since each call's last `request_upgrade`. The caller removes its entry."""
-        #: The version and the encoded record that `initial_record` returned last.
-        self._initial = (0, b"")
+        #: The versions and the encoded record that `initial_record` returned last.
+        self._initial = ((0, 0), b"")
 
     @property
     def failure(self) -> MigrationFailure | None:
@@ -154,10 +161,11 @@ class Activation:
         return version if is_own and version > self._applier.version else None
 
     def initial_record(self) -> bytes:
-        """Return the record for a new cluster: the newest version that all bonded peers implement."""
+        """Return the record for a new cluster: the newest versions that all bonded peers implement."""
         version = min([self._code.version, *(bond.machine.version for bond in self._bonds)])
-        if version != self._initial[0]:
-            self._initial = (version, self._code.payload(version))
+        versions = version, self.protocol.common_to(self._bonds)
+        if versions != self._initial[0]:
+            self._initial = (versions, self._code.payload(*versions))
         return self._initial[1]
 
     def _status(self) -> tuple[bytes, int]:
@@ -210,7 +218,9 @@ class Activation:
         """Return True if this node leads, and no record that it has not applied can be in its log."""
         cluster_id, term, version = self._proposed
         is_pending = (cluster_id, term) == (view.cluster_id, view.term) and (
-            version > self._applier.version or not self._is_recorded()
+            version > self._applier.version
+            or self._proposed_protocol > self._applier.protocol
+            or not self._is_recorded()
         )
         is_caught_up = 0 < view.catch_up_index <= self._applier.applied
         is_running = view.is_leader and view.bootstrapped and self._applier.is_readable
@@ -270,7 +280,8 @@ class Activation:
         if view is None or not view.is_leader or was_refused:
             return
         in_force, is_recorded = self._applier.version, self._is_recorded()
-        if (in_force == self._code.version and is_recorded) or not self.is_current(view):
+        is_newest = in_force == self._code.version and self.protocol.is_newest
+        if (is_newest and is_recorded) or not self.is_current(view):
             return
         members = self.members(view).values()
         bonded = [info for info in members if info is not None]
@@ -279,10 +290,17 @@ class Activation:
         version = in_force
         if is_requested or (not self.failure and all(info.auto_upgrade for info in bonded)):
             version = max(in_force, min(info.version for info in bonded))
-        if version == in_force and is_recorded:
+        protocol = self.protocol.to_record()
+        if version > in_force or not is_recorded:
+            record = self._code.payload(version, protocol)
+        elif protocol > self._applier.protocol:
+            # Code of a later version could not rebuild all that the record in force holds.
+            raised = with_protocol(self._applier.machine_record, protocol)
+            record = machine_record_codec.encode(raised)
+        else:
             return
         self._proposed = (view.cluster_id, view.term, version)
-        record = self._code.payload(version)
+        self._proposed_protocol = protocol
         self._leader.upgrade(
             Upgrade(version, record, self._on_refused, self._on_migration_failed, self._confirm)
         )
@@ -302,13 +320,15 @@ class Activation:
         _, _, version = self._proposed
         members = self.members(view).items()
         lagging = [peer.short for peer, info in members if info is None or info.version < version]
-        if lagging:
+        is_spoken = self.protocol.to_record() >= self._proposed_protocol
+        if lagging or not is_spoken:
             self._proposed = (b"", 0, 0)
+        if lagging and version > self._applier.version:
             message = (
                 "%s: the migration to version %d is discarded. Disconnected or with older code: %s"
             )
             log.warning(message, self._port.name, version, ", ".join(lagging))
-        return not lagging
+        return is_spoken and not lagging
 
     def _on_refused(self) -> None:
         self._proposed = (b"", 0, 0)  # It was not appended, so allow another proposal.

@@ -11,6 +11,7 @@ from mosaik.errors import (
     GroupMismatch,
     VersionNotInForce,
 )
+from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.machine_record import (
@@ -23,6 +24,7 @@ from mosaik.primitives.machine_record import (
     machine_record_codec,
     machine_record_of,
     with_default_rows,
+    with_protocol,
 )
 
 
@@ -47,7 +49,8 @@ class MachineCode:
         ]
         for version in versions:
             try:
-                machine_record_codec.decode(machine_record_codec.encode(self.record(version)))
+                record = with_protocol(self.record(version), SUPPORTED.highest)
+                machine_record_codec.decode(machine_record_codec.encode(record))
             except CodecError as error:
                 raise ConfigError(
                     f"the schema of version {version} of {self._name} cannot be recorded in the log: "
@@ -60,12 +63,10 @@ class MachineCode:
         types = tuple(self._types.items()) if version == self.version else ()
         return MachineRecord(version, self._signature, self.schemas[version - 1], defaults, types)
 
-    def payload(self, version: int) -> bytes:
-        """Return the encoded record of a version. It is empty if there is nothing to record."""
-        if version == 1 and not self.schemas[0]:
-            return b""
-        rows = self._default_rows(version)
-        return machine_record_codec.encode(with_default_rows(self.record(version), rows))
+    def payload(self, version: int, protocol: int = SUPPORTED.highest) -> bytes:
+        """Return the encoded record of a version, for a group whose members all speak ``protocol``."""
+        record = with_protocol(self.record(version), protocol)
+        return machine_record_codec.encode(with_default_rows(record, self._default_rows(version)))
 
     def _default_rows(self, version: int) -> dict[str, bytes]:
         return {}
@@ -159,7 +160,7 @@ async def require_stored_record(code: MachineCode, opened: OpenedLog) -> None:
     index = recovered.hard_state.bootstrapped
     if recovered.snapshot is not None:
         code.require(recovered.snapshot.metadata.machine, "in this node's snapshot")
-    elif code.payload(code.version) and 0 < index <= recovered.last_id.index:
+    elif 0 < index <= recovered.last_id.index:
         with suppress(CorruptEntry):  # The replay finds it too, and has it repaired.
             entry = await opened.call(lambda: opened.storage.get(index))
             if entry is not None and (record := machine_record_of(entry)) is not None:

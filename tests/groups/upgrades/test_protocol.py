@@ -1,0 +1,100 @@
+"""When a group learns that every member has this release of mosaik."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+
+import pytest
+
+from mosaik.groups import Observer
+from mosaik.groups.bonds import handshake
+from mosaik.groups.bonds.versions import PROTOCOL_0_11, VersionRange
+from mosaik.groups.runtime.machine.versions import protocol
+from mosaik.primitives.machine_record import MachineRecord, protocol_of, with_protocol
+from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes
+from tests.waiting import until
+
+
+@contextmanager
+def previous_release() -> Generator[None]:
+    """Let the nodes that start meanwhile speak only the protocol of 0.10."""
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (handshake, protocol):
+            patch.setattr(module, "SUPPORTED", VersionRange(5, 5))
+        yield
+
+
+def is_allowed(node: Node) -> bool:
+    return node.group._running.host.activation.protocol.allows(PROTOCOL_0_11)
+
+
+async def recorded(node: Node) -> int:
+    """Return the recorded version, after the leader has had a turn to raise it."""
+    for _ in range(2):
+        await node.group.upgrade()
+        await node.group.execute(Add(0))
+    return node.group._running.host.applier.protocol
+
+
+def test_record_of_previous_protocol_is_unchanged() -> None:
+    assert with_protocol(MachineRecord(), 5) == MachineRecord()
+    assert protocol_of(with_protocol(with_protocol(MachineRecord(), 6), 7)) == 7
+
+
+async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(nodes: Nodes) -> None:
+    (node,) = await nodes.form(V1())
+    assert is_allowed(node)
+    await node.group.execute(Add(1))
+    await node.group.snapshot()
+    with previous_release():  # It records nothing itself.
+        await node.restart(V1())
+    assert await recorded(node) == PROTOCOL_0_11
+    assert not is_allowed(node)
+
+
+async def test_protocol_is_recorded_without_changing_version_in_force(nodes: Nodes) -> None:
+    with previous_release():
+        (node,) = await nodes.form(V1())
+    before = node.group._running.host.applier.machine_record
+    await node.restart(V2(), auto_upgrade=False)
+    await until(lambda: is_allowed(node))
+    assert node.group._running.host.applier.machine_record == with_protocol(before, PROTOCOL_0_11)
+    await node.group.upgrade()
+    assert is_allowed(node)
+
+
+@pytest.mark.slow
+async def test_protocol_waits_for_old_observer_and_for_member_without_bond(nodes: Nodes) -> None:
+    with previous_release():
+        first, second, third = await nodes.form(V1(), V1(), V1())
+        observer = await nodes.add()
+        await observer.start(V1(), leadership=Observer()).when().online()
+    for node in (first, second, third):
+        await node.restart(V1())
+    await until(lambda: all(len(list(node.group.bonds())) == 3 for node in nodes))
+    assert await recorded(first) == 5
+    await third.group.close()  # It may come back with any code.
+    await observer.restart(V1(), leadership=Observer())
+    await until(lambda: len(list(observer.group.bonds())) == 2)
+    assert await recorded(first) == 5
+    assert not is_allowed(first)
+    third.start(V1())
+    await until(lambda: all(map(is_allowed, nodes)))
+
+
+@pytest.mark.slow
+async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_member(
+    nodes: Nodes,
+) -> None:
+    await nodes.form(V1(), V1(), V1())
+    leader, _, other = await nodes.by_role()
+    await other.group.close()
+    await until(lambda: len(list(leader.group.bonds())) == 1)
+    assert is_allowed(leader)
+    with previous_release():
+        await other.start(V1()).when().online()
+    await until(lambda: not is_allowed(leader))
+    assert await recorded(leader) == PROTOCOL_0_11
+    await other.restart(V1())
+    assert is_allowed(leader)
