@@ -44,7 +44,7 @@ from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.protocol.isolation import Isolation
 from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine
-from mosaik.primitives.entry import HEADER_SIZE, Entry
+from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of, protocol_of
 from mosaik.primitives.position import Cursor
@@ -318,10 +318,14 @@ class Applier:
         if metadata.machine.version > self.version:
             message = "%s: machine version %d is in force from index %d"
             log.info(message, type(self.machine).__name__, metadata.machine.version, entry.index)
+        protocol = protocol_of(metadata.machine)
+        if protocol > self.protocol and entry.kind is EntryKind.VERSION:
+            message = "%s: every member speaks protocol version %d from index %d"
+            log.info(message, type(self.machine).__name__, protocol, entry.index)
         self._buffer.popleft()
         self._metadata = metadata
         self.version = self._metadata.machine.version
-        self.protocol = protocol_of(metadata.machine)
+        self.protocol = protocol
         self._update_prepared()
         self.applied_bytes += len(entry.sealed)
         self.applied, self.checksum = entry.index, entry.checksum
