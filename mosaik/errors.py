@@ -45,9 +45,9 @@ MosaikError
 ├── Rejected                      the state machine refused a command or query; the group continues
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
 │   ├── PermissionDenied          the caller's credential is insufficient, expired or revoked
-│   ├── CommandFailed             the command raised an exception; it had no effect
-│   │   └── TimeLimitExceeded     the command or query took too long
 │   └── OutOfRange                a collection has no such index, or nothing to pop
+├── CommandFailed                 the command raised an exception; it had no effect
+│   └── TimeLimitExceeded         the command or query took too long
 └── InternalError                 an invariant is broken: a bug in mosaik
 ```
 
@@ -59,7 +59,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import Any
+from typing import Any, Final
 
 __all__ = [
     "AdminDisabled",
@@ -358,13 +358,13 @@ class OutcomeUnknown(GroupError):
 
 
 class BatchRejected(GroupError):
-    """The state machine rejected some commands of a batch. All the others took effect.
+    """Some commands of a batch were rejected or failed. All the others took effect.
 
     It is not a `Rejected`, which would say that nothing has changed. Its `__cause__` is the first
-    rejection.
+    error in `results`.
 
     Attributes:
-        results: For each command in order, its result or its `Rejected`.
+        results: For each command in order, its result, its `Rejected` or its `CommandFailed`.
     """
 
     def __init__(self, message: str, *, results: Sequence[Any]) -> None:
@@ -527,11 +527,12 @@ class PermissionDenied(Rejected):
         self.reason = reason
 
 
-class CommandFailed(Rejected):
+class CommandFailed(MosaikError):
     """A command of a `Machine` raised an unexpected exception or exceeded a limit. It had no effect.
 
-    The message has the exception's type and text, and the leader logs its traceback. The group
-    continues.
+    It is not a `Rejected`, because the machine has decided nothing: the command may succeed when it is
+    sent again, also with the same idempotency key. The message has the exception's type and text, and
+    the leader logs its traceback. The group continues.
     """
 
 
@@ -541,6 +542,11 @@ class TimeLimitExceeded(CommandFailed):
     The limit is a quarter of ``election_timeout`` in CPU time, and at least 0.1 seconds. Touch fewer
     rows per call, as with `Table.range`, or raise the timeout with `Group.reconfigure`.
     """
+
+
+#: The errors that take the place of a command's result: in a batch, a session, the log and a reply.
+ErrorResult = Rejected | CommandFailed
+ERROR_RESULTS: Final = (Rejected, CommandFailed)
 
 
 class OutOfRange(Rejected, IndexError):

@@ -201,6 +201,22 @@ tests:
               summary: "A group on a has used 80% of its idempotency keys"
               description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 
+  - name: MosaikTimerFailing
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="timer_failed",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="timer_failed",severity="warning"}'
+        values: 0+0x38 1 1 0+0x59
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikTimerFailing
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: timer_failed, severity: warning}
+            exp_annotations:
+              summary: "The command of a timer keeps failing in a group on a"
+              description: "`mosaik timer list` shows the timer, and the leader's log has the traceback."
+
   - name: MosaikOldKeyInUse
     interval: 15s
     input_series:

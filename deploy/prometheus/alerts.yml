@@ -107,6 +107,15 @@ groups:
           summary: "A group on {{ $labels.instance }} has used 80% of its idempotency keys"
           description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 
+      - alert: MosaikTimerFailing
+        expr: mosaik_problems{code="timer_failed"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The command of a timer keeps failing in a group on {{ $labels.instance }}"
+          description: "`mosaik timer list` shows the timer, and the leader's log has the traceback."
+
       - alert: MosaikOldKeyInUse
         expr: mosaik_problems{code="old_key_in_use"} > 0
         labels:

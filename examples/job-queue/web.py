@@ -42,7 +42,7 @@ async def error_response(_: Request, error: MosaikError) -> JSONResponse:
             status = 409
         case CodecError():  # such as an id beyond 64 bits
             status = 422
-        case CommandFailed():  # a bug in the machine, which a repeat would meet again
+        case CommandFailed():  # a bug in the machine; the key is still unused
             status = 500
         case _:
             status = 503

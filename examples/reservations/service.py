@@ -9,7 +9,7 @@ import msgspec
 from fastapi import APIRouter, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import JSONResponse
 
-from mosaik import Group, GroupKey, Machine, MosaikError, Network, Rejected
+from mosaik import CommandFailed, Group, GroupKey, Machine, MosaikError, Network, Rejected
 from mosaik.errors import VersionNotInForce
 
 
@@ -43,6 +43,8 @@ async def _error_response(_: Request, error: Exception) -> Response:
     match error:
         case Rejected():
             code = 409
+        case CommandFailed():  # a bug in the machine, or a command that took too long
+            code = 500
         case VersionNotInForce():
             code = 422
         case _:  # There is no quorum, or this node has stopped.

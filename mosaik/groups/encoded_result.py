@@ -9,7 +9,7 @@ from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 
 
 class EncodedResult(msgspec.Struct, frozen=True, gc=False):
-    """A result or a `Rejected` as the leader encoded it. Only the process of its caller decodes it."""
+    """A result or an `ErrorResult` as the leader encoded it. Only the process of its caller decodes it."""
 
     encoded: bytes
     index: int

@@ -50,7 +50,8 @@ class Group(Generic[C, Q, R]):
 
     A command has one of three outcomes:
 
-    * The call returns or raises `Rejected`: the state machine has processed the command.
+    * The call returns, or raises `Rejected` or `CommandFailed`: the state machine has processed the
+      command. After either error, it had no effect.
     * `Offline`: the command was not applied and never will be. Retrying is safe.
     * `OutcomeUnknown`: the command may have been applied. An ``idempotency_key`` makes a retry safe.
 
@@ -176,6 +177,7 @@ class Group(Generic[C, Q, R]):
             timeout: The time after which to give up. Defaults to five times ``forward_timeout``.
             idempotency_key: Makes the call safe to repeat, also from another process. For 24 hours,
                 a repeat is not applied, and gets the first index and result, or its rejection.
+                After `CommandFailed`, the key is still unused.
                 While the group remembers 500,000 keys, a new one raises `Offline`. `ConsensusConfig` can
                 change both limits.
 
@@ -225,7 +227,7 @@ class Group(Generic[C, Q, R]):
             ``.results``.
 
         Raises:
-            BatchRejected: The state machine refused some commands. The others took effect.
+            BatchRejected: Some commands were rejected or failed. The others took effect.
             ConfigError: ``commands`` is empty. The other errors are those of `execute`.
         """
         limit = None if timeout is None else seconds("timeout", timeout)

@@ -9,13 +9,13 @@ from enum import StrEnum
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
-from mosaik.errors import BatchRejected, MosaikError, Rejected, ResultUnavailable
+from mosaik.errors import ERROR_RESULTS, BatchRejected, MosaikError, ResultUnavailable
 from mosaik.primitives.position import Index, IndexRange
 
 R = TypeVar("R")
 T = TypeVar("T")
 
-_NOT_RESULTS: Final = (Rejected, ResultUnavailable)
+_NOT_RESULTS: Final = (*ERROR_RESULTS, ResultUnavailable)
 
 
 class Consistency(StrEnum):
@@ -136,8 +136,8 @@ def resolve_batch(pending: Pending[Any], first: int, last: int, results: list[An
             pending.set_exception(each)
             return
     error = BatchRejected(
-        f"{len(rejections)} of {len(results)} commands were rejected, and the others took "
-        f"effect; see `results`. The first rejection: {rejections[0]!r}",
+        f"{len(rejections)} of {len(results)} commands were rejected or failed, and the others "
+        f"took effect; see `results`. The first error: {rejections[0]!r}",
         results=results,
     )
     error.__cause__ = rejections[0]

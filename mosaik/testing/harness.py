@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
-from mosaik.errors import ConfigError, GroupMismatch, Rejected, VersionNotInForce
+from mosaik.errors import ERROR_RESULTS, ConfigError, GroupMismatch, Rejected, VersionNotInForce
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
@@ -134,7 +134,7 @@ class MachineHarness(Generic[C, Q, R]):
                 "To refuse a command, raise mosaik.Rejected."
             )
             raise
-        if isinstance(result, Rejected):
+        if isinstance(result, ERROR_RESULTS):
             self._require_unchanged(before, f"{preview(command)} raised {result!r}, but")
         other = self._isolated(self._apply, self._twin, payload, context)
         differing = _differing(_state_of(self.machine), _state_of(self._twin))
@@ -143,7 +143,7 @@ class MachineHarness(Generic[C, Q, R]):
                 f"after {preview(command)}, two replicas differ in {differing or 'the result'}. A "
                 "command must be deterministic, and restore() must rebuild exactly what snapshot() saw"
             )
-        if isinstance(result, Rejected):
+        if isinstance(result, ERROR_RESULTS):
             raise result
         return result
 
@@ -168,7 +168,11 @@ class MachineHarness(Generic[C, Q, R]):
             self._require_unchanged(before, f"{preview(query)} is a query, but")
 
     def advance(self, seconds: float) -> None:
-        """Let log time pass, and fire each timer at its due time. Only `Rejected` is not raised."""
+        """Let log time pass, and fire each timer at its due time.
+
+        If a timer's command raises anything but `Rejected`, time stops there and the exception is raised.
+        As in a group, that timer is tried again after a delay, so call this again to go on.
+        """
         end, runner = self.time_ms + round(seconds * 1000), self._runner
         while runner is not None and (timer := runner.next_timer()) and timer.due_ms <= end:
             self.time_ms = max(self.time_ms, timer.due_ms)

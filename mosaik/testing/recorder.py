@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from mosaik.client import Client
-from mosaik.errors import MosaikError, Offline
+from mosaik.errors import CommandFailed, MosaikError, Offline
 from mosaik.groups import Group
 from mosaik.testing.linearizability import History
 from mosaik.testing.processes.node import ClusterNode
@@ -131,4 +131,6 @@ class Recorder:
 def _was_rejected(error: BaseException) -> bool:
     if isinstance(error, RequestFailed):
         return error.kind == Offline.__name__
-    return isinstance(error, MosaikError) and isinstance(error, Offline | NotRunning)
+    return isinstance(error, MosaikError) and isinstance(
+        error, Offline | NotRunning | CommandFailed
+    )

@@ -87,6 +87,8 @@ MIN_MACHINE_COVERAGE: Final = {
     "queries": 10.0,
     "events watched": 10.0,
     "timers fired": 5.0,
+    "timers failed": 0.5,
+    "failures repeated under a key": 0.3,
     "skipped: known key": 3.0,
     "skipped: revoked caller": 1.0,
     "skipped: out of sequence": 1.0,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import MosaikError, Offline, OutcomeUnknown
+from mosaik.errors import CommandFailed, MosaikError, Offline, OutcomeUnknown
 from mosaik.machines import Map
 from mosaik.testing import (
     AcknowledgedCommand,
@@ -88,7 +88,12 @@ async def test_recorder_leaves_operation_open_on_unknown_outcome(error: BaseExce
 
 @pytest.mark.parametrize(
     "error",
-    [Offline("no leader", []), RequestFailed("Offline: no leader"), NotRunning("there is none")],
+    [
+        Offline("no leader", []),
+        RequestFailed("Offline: no leader"),
+        NotRunning("there is none"),
+        CommandFailed("KeyError: 1"),
+    ],
 )
 async def test_recorder_drops_rejected_command(error: MosaikError) -> None:
     recorder = Recorder()

@@ -23,10 +23,15 @@ def timer() -> None:
 @click.option("--limit", default=20, show_default=True, help="The most to list, up to 1000.")
 @json_option
 async def list_timers(operator: Operator, limit: int, as_json: bool) -> None:
-    """List the timers in the order in which they will fire."""
+    """List the timers in the order in which they will fire, with their failed attempts."""
     timers = await operator.timers(limit)
-    rows = [(_format_time(it.due_ms), printable(it.command), printable(it.key)) for it in timers]
-    print_result(timers, format_table([("DUE", "COMMAND", "KEY"), *rows]), as_json=as_json)
+    rows = [("DUE", "COMMAND", "KEY", "FAILURES")]
+    for each in timers:
+        failures = f"{each.failures} ({printable(each.error)})" if each.failures else "-"
+        rows.append(
+            (_format_time(each.due_ms), printable(each.command), printable(each.key), failures)
+        )
+    print_result(timers, format_table(rows), as_json=as_json)
 
 
 @timer.command()

@@ -24,7 +24,7 @@ from mosaik.cli.options import (
 )
 from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
-from mosaik.errors import CodecError, Rejected
+from mosaik.errors import ERROR_RESULTS, CodecError
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
 from mosaik.machines.protocol.calls import preview, text_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
@@ -226,7 +226,7 @@ def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
     except (msgspec.MsgspecError, RecursionError, AttributeError, LookupError, TypeError) as error:
         raise ValueError(f"cannot decode the effects: {error}") from error
     return {
-        "status": effects.status.name.lower(),
+        "status": "failed" if effects.status.is_failure else effects.status.name.lower(),
         "result": result,
         "events": len(effects.events),
         "attributes": attributes,
@@ -244,7 +244,7 @@ def _describe_result(effects: CommandEffects, classes: StandIns) -> str:
         with suppress(ValueError, TypeError, ArithmeticError, msgspec.MsgspecError):
             return value_text(Reader(classes).read(iter(unpack(encoded))))
         return f"<{len(encoded):,} bytes>"
-    return text_of(result) if isinstance(result, Rejected) else preview(result)
+    return text_of(result) if isinstance(result, ERROR_RESULTS) else preview(result)
 
 
 def _format_command(payload: bytes, classes: StandIns) -> str:

@@ -26,7 +26,7 @@ import msgspec
 
 from mosaik._system.stdin import open_stdin
 from mosaik.cli.node.lines import LineWriter
-from mosaik.errors import Rejected
+from mosaik.errors import ERROR_RESULTS
 from mosaik.groups import Consistency
 from mosaik.machines import StateMachine
 from mosaik.primitives.encoding.codec import decode_json
@@ -107,7 +107,7 @@ async def _respond(
     try:
         try:
             result = await _perform(request, group, machine)
-        except Rejected as rejection:
+        except ERROR_RESULTS as rejection:
             result = _pickled(rejection)
         report("response", id=request.id, result=result)
     except Exception as error:  # noqa: BLE001 - the application's query, or a result that cannot be pickled

@@ -28,7 +28,7 @@ results_codec: Final[Codec[Sequence[Any]]] = PlainCodec(
 class OutcomeCodec:
     """The encoder and decoder of one machine's results and errors. Results keep their exact types.
 
-    A `Rejected` counts as a result.
+    A `Rejected` or a `CommandFailed` counts as a result.
     """
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:

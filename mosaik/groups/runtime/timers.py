@@ -12,17 +12,21 @@ _MAX_LISTED: Final = 1000
 
 
 class TimerReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A timer of a `Machine` that has not fired.
+    """A timer of a `Machine` that has not fired, or whose command has failed and will be tried again.
 
     Attributes:
         key: The key that was passed to `Machine.schedule`.
         due_ms: The log time from which it may fire, in milliseconds since 1970.
         command: The name of its command.
+        failures: The number of attempts that have failed.
+        error: The class of the exception in the last of them, or an empty string.
     """
 
     key: str
     due_ms: int
     command: str
+    failures: int = 0
+    error: str = ""
 
 
 def check_limit(limit: object) -> int:
@@ -39,10 +43,7 @@ async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
     await running.requests.catch_up()
     while not running.host.applier.is_readable:  # A restore may have begun since.
         await running.requests.catch_up()
-    return [
-        TimerReport(key=key, due_ms=due_ms, command=command)
-        for key, due_ms, command in islice(schedule.timers(), limit)
-    ]
+    return [TimerReport(**each._asdict()) for each in islice(schedule.timers(), limit)]
 
 
 async def cancel_timer(running: RunningGroup, key: str) -> bool:

@@ -25,6 +25,9 @@ _MORE_KEYS: Final = (
     "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 )
 
+#: The most failed timers that a report counts. It is built on the event loop.
+_MAX_COUNTED: Final = 100
+
 #: The severity, message and remedy of each problem, by its code.
 CATALOG: Final = {
     "ended": (
@@ -165,6 +168,13 @@ CATALOG: Final = {
         "warning",
         "The migration to version {version} failed with {error}, so the old version stays in force.",
         "The node's log has the traceback. Deploy a fix, or correct the data and run `mosaik upgrade`.",
+    ),
+    "timer_failed": (
+        "warning",
+        "Timers have failed and will be tried again: {count}. The next runs {command}, and its attempt "
+        "{failures:,} raised {error}.",
+        "The leader's log has the traceback. Deploy a fix or correct the data, or use `mosaik timer list` "
+        "and `mosaik timer cancel`.",
     ),
     "unserved_logs": (
         "warning",
@@ -356,8 +366,18 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
     if (count := report.idempotency_keys) >= 0.8 * limit:
         code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
         yield problem(code, count=count, limit=limit)
+    yield from _timer_problems(running)
     for member in report.members:
         yield from _member_problems(running, member, report)
+
+
+def _timer_problems(running: RunningGroup) -> Iterator[Problem]:
+    if running.host.applier.is_suspended:  # A thread may be replacing the state.
+        return
+    if failed := list(islice(running.host.kind.failed_timers(), _MAX_COUNTED + 1)):
+        count = len(failed) if len(failed) <= _MAX_COUNTED else f"more than {_MAX_COUNTED}"
+        _, _, command, failures, error = failed[0]
+        yield problem("timer_failed", count=count, command=command, failures=failures, error=error)
 
 
 def _member_problems(

@@ -231,7 +231,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
         Timers are part of the state. Each fires once and never early, in the order of due time and
         key. It is late while the group has no leader. If the calling command raises, no timer
-        changes. If the timer's command raises, the timer has still fired. Its result is discarded.
+        changes. The result of the timer's command is discarded, and so is a `Rejected`. After any other
+        exception, the timer is tried again in a second, and then with twice the delay, up to 5 minutes.
 
         Args:
             command: A command of this machine, such as ``Jobs.expire(job)``. It is encoded at once,

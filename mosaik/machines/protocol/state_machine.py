@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
-from mosaik.errors import CodecError, Rejected
+from mosaik.errors import ERROR_RESULTS, CodecError, Rejected
 from mosaik.machines.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
 from mosaik.machines.protocol.events import EventHistory
 from mosaik.machines.values.copying import detach
@@ -235,11 +235,11 @@ class StateMachine(ABC, Generic[C, Q, R]):
             `Rejected`. Raising it would leave the rest of the batch unapplied, and stops the node. A
             later command must not modify a result, which is cached for retries after the whole batch.
         """
-        results: list[R | Rejected] = []
+        results: list[Any] = []
         for command, context in commands:
             try:
                 results.append(self.apply(command, context))
-            except Rejected as rejection:
+            except ERROR_RESULTS as rejection:
                 results.append(detach(rejection))
         return results
 

@@ -1,6 +1,6 @@
 """Copy a result or a `Rejected`, so that its receiver shares nothing mutable with the machine.
 
-In another process, the class of a rejection is looked up by name among the subclasses of `Rejected` that the
+In another process, the class of a rejection is looked up by name among the `ErrorResult` classes that the
 process has already loaded. A name from a peer or a snapshot therefore imports nothing and selects no other
 kind of class. `mosaik.machines.values.result_codec` encodes rejections with these functions.
 """
@@ -11,7 +11,7 @@ from copy import deepcopy
 from types import MappingProxyType
 from typing import Any, Final, get_type_hints
 
-from mosaik.errors import CodecError, Rejected
+from mosaik.errors import ERROR_RESULTS, CodecError, CommandFailed, ErrorResult, Rejected
 from mosaik.machines.values.classes import require_storable
 from mosaik.machines.values.sets import StableFrozenSet, StableSet
 from mosaik.machines.values.shapes import (
@@ -97,7 +97,7 @@ def _copy_other(value: Any) -> Any:
     return deepcopy(value)
 
 
-def detach(rejection: Rejected) -> Rejected:
+def detach(rejection: ErrorResult) -> ErrorResult:
     """Return a copy that shares nothing with the machine: neither its state nor its stack frames."""
     try:
         return rebuild(type(rejection), *copy_value((rejection.args, vars(rejection))))
@@ -105,26 +105,32 @@ def detach(rejection: Rejected) -> Rejected:
         return rejection.with_traceback(None)
 
 
-def rebuild(cls: type[Rejected], arguments: Iterable[Any], attributes: dict[str, Any]) -> Rejected:
+def rebuild(
+    cls: type[ErrorResult], arguments: Iterable[Any], attributes: dict[str, Any]
+) -> ErrorResult:
     """Create a rejection without its `__init__`, whose parameters need not be the exception's `args`."""
     rejection = cls.__new__(cls, *arguments)
     vars(rejection).update(attributes)
     return rejection
 
 
-def ancestry(cls: type[Rejected]) -> list[tuple[str, str]]:
-    """Return the module and name of a class and of its bases below `Rejected`, nearest first."""
-    bases = [each for each in cls.__mro__ if issubclass(each, Rejected) and each is not Rejected]
+def ancestry(cls: type[ErrorResult]) -> list[tuple[str, str]]:
+    """Return the module and name of a class and of its bases, nearest first. `Rejected` is implied."""
+    bases = [
+        each for each in cls.__mro__ if issubclass(each, ERROR_RESULTS) and each is not Rejected
+    ]
     return [(each.__module__, each.__qualname__) for each in bases]
 
 
-def find_rejection(names: Sequence[Sequence[str]]) -> type[Rejected]:
+def find_rejection(names: Sequence[Sequence[str]]) -> type[ErrorResult]:
     """Return the first class of an `ancestry` that this process has loaded, or `Rejected`.
 
     The module only decides between classes of equal name. So a class may move, and may live in
     `__main__` on one side.
     """
-    loaded = list(dict.fromkeys(_subclasses(Rejected)))
+    loaded = list(
+        dict.fromkeys([*_subclasses(Rejected), CommandFailed, *_subclasses(CommandFailed)])
+    )
     for module, name in names:
         named = [each for each in loaded if each.__qualname__ == name]
         exact = [each for each in named if each.__module__ == module]
@@ -133,13 +139,13 @@ def find_rejection(names: Sequence[Sequence[str]]) -> type[Rejected]:
     return Rejected
 
 
-def _subclasses(cls: type[Rejected]) -> Iterator[type[Rejected]]:
+def _subclasses(cls: type[ErrorResult]) -> Iterator[type[ErrorResult]]:
     for each in cls.__subclasses__():
         yield each
         yield from _subclasses(each)
 
 
-def declared_types(cls: type[Rejected]) -> list[Any]:
+def declared_types(cls: type[ErrorResult]) -> list[Any]:
     """Return the encodable types in the annotations of a class and of its `__init__`."""
     hints: list[Any] = []
     for annotated in (cls, cls.__init__):

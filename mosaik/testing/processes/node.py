@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from mosaik._system.processes import Signals
-from mosaik.errors import ConfigError, Rejected
+from mosaik.errors import ERROR_RESULTS, ConfigError
 from mosaik.primitives.encoding.codec import to_json
 from mosaik.primitives.ids import PeerId
 from mosaik.testing.faults import (
@@ -174,6 +174,7 @@ class ClusterNode:
 
         Raises:
             Rejected: The state machine refused it. The error has the machine's own class.
+            CommandFailed: The command of a `Machine` raised or exceeded a limit.
             RequestFailed: The node replied with another error. `kind` is the name of the error's type.
             ProcessEnded: The node exited, or the timeout expired. The command may have been
                 applied.
@@ -206,7 +207,7 @@ class ClusterNode:
         value, name = to_json(request), type(request).__name__
         reply = await self.process.request(op, value=value, class_name=name, **options)
         outcome = pickle.loads(b64decode(reply))  # noqa: S301  # The test's own child wrote it.
-        if isinstance(outcome, Rejected):
+        if isinstance(outcome, ERROR_RESULTS):
             raise outcome
         return outcome
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 
 import pytest
@@ -11,8 +11,11 @@ from mosaik.groups import Observer
 from mosaik.groups.bonds import handshake
 from mosaik.groups.bonds.versions import PROTOCOL_0_11, VersionRange
 from mosaik.groups.runtime.machine.versions import protocol
+from mosaik.groups.runtime.machine.versions.activation import Activation
+from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.primitives.machine_record import MachineRecord, protocol_of, with_protocol
 from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes
+from tests.planting import Change, edits
 from tests.waiting import until
 
 
@@ -94,7 +97,38 @@ async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_memb
     assert is_allowed(leader)
     with previous_release():
         await other.start(V1()).when().online()
-    await until(lambda: not is_allowed(leader))
+    await until(lambda: len(list(leader.group.bonds())) == 2)
+    assert not is_allowed(leader)
     assert await recorded(leader) == PROTOCOL_0_11
     await other.restart(V1())
     assert is_allowed(leader)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("scenario", "bug"),
+    [
+        (
+            test_protocol_waits_for_old_observer_and_for_member_without_bond,
+            edits(Activation.poll, "len(bonded) < len(members)", "False"),
+        ),
+        (
+            test_protocol_waits_for_old_observer_and_for_member_without_bond,
+            edits(GroupProtocol.common_to, "min(", "max("),
+        ),
+        (
+            test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_member,
+            edits(GroupProtocol.allows, "self._member_bonds()", "()"),
+        ),
+    ],
+    ids=["disconnected member", "old member", "rolled back member"],
+)
+async def test_scenario_detects_its_planted_bug(
+    scenario: Callable[[Nodes], Awaitable[None]],
+    bug: Change,
+    nodes: Nodes,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    bug.plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await scenario(nodes)

@@ -10,13 +10,14 @@ import pytest
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.bonds.quiescence import Quiescence
+from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.declarations.schedule import FireTimer
-from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.runner import Draft, Runner
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.testing import MachineHarness, assert_snapshot_equivalent
 from tests.coordination.cluster import Cluster, simulated
-from tests.planting import edits, returns
+from tests.planting import Change, edits, returns
 
 
 class Bell(Machine, name="bell"):
@@ -39,6 +40,8 @@ class Bell(Machine, name="bell"):
     def ring(self, note: str) -> None:
         if note == "refuse":
             raise Rejected("no")
+        if note == "fail":
+            raise KeyError(note)
         self.rung.append((note, self.context.time_ms))
         if note == "again":
             self.schedule(Bell.ring(note), after=1, key=note)
@@ -86,6 +89,61 @@ def rejection_changes_no_timer() -> None:
     harness.execute(Bell.set("refuse", 0.5))
     harness.advance(60)
     assert harness.query(Bell.heard()) == [("a", 1000)]
+
+
+def failures_in(harness: MachineHarness[Any, Any, Any]) -> list[tuple[str, int, int]]:
+    return [(it.key, it.due_ms, it.failures) for it in kind_of(harness.machine).failed_timers()]
+
+
+def test_failed_timer_is_tried_again_with_a_growing_capped_delay() -> None:
+    harness = bell()
+    harness.execute(Bell.set("a", 1, "fail"))
+    harness.execute(Bell.set("b", 1))
+    delays: list[int] = []
+    for attempt in range(1, 13):
+        with pytest.raises(KeyError):
+            harness.advance(1000)
+        harness.restart()
+        ((key, due_ms, failures),) = failures_in(harness)
+        assert (key, failures) == ("a", attempt)
+        delays.append((due_ms - harness.time_ms) // 1000)
+    assert delays == [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300]
+    assert harness.query(Bell.heard()) == [("b", 1000)]
+
+
+def test_timer_that_could_not_be_logged_again_is_refused() -> None:
+    with pytest.raises(ConfigError, match="more than 15 MiB"):
+        schedule.TimerChanges(Rows()).start("a", bytes(schedule.MAX_TIMER_COMMAND + 1), 0, 1)
+
+
+def test_timer_that_replaces_a_failed_one_starts_without_failures() -> None:
+    harness = bell()
+    harness.execute(Bell.set("a", 1, "fail"))
+    with pytest.raises(KeyError):
+        harness.advance(1)
+    harness.execute(Bell.set("a", 1))  # at the same due time
+    assert failures_in(harness) == []
+
+
+@pytest.mark.parametrize(
+    ("scenario", "bug"),
+    [
+        (
+            test_failed_timer_is_tried_again_with_a_growing_capped_delay,
+            returns(Draft.retry_timer, []),
+        ),
+        (
+            test_timer_that_replaces_a_failed_one_starts_without_failures,
+            edits(schedule.TimerChanges.changes, "failures_of(self._rows, old).attempts", "False"),
+        ),
+    ],
+)
+def test_retry_scenario_detects_its_planted_bug(
+    scenario: Callable[[], None], bug: Change, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bug.plant(monkeypatch)
+    with pytest.raises((AssertionError, ValueError)):
+        scenario()
 
 
 @pytest.mark.slow_variants

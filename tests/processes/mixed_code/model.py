@@ -33,11 +33,12 @@ class Model:
         self._events: Final[dict[int, Receipt]] = {}
 
     def on_answer(self, order: Order, ending: str, receipt: Receipt) -> None:
-        """Record the answer to a call. A repeat of its idempotency key must get the same."""
+        """Record the answer to a call. A repeat of its idempotency key must get the same, or fail anew."""
         is_own = (ending, receipt.number) == (order.ending, order.number)
         assert is_own, f"{order} ended with {ending} {receipt}"
         if (first := self._receipts.get(order.number)) is not None:
-            assert receipt == first, f"a repeat got {receipt} instead of {first}"
+            is_repeat = receipt != first if ending == "raise" else receipt == first
+            assert is_repeat, f"a repeat got {receipt} after {first}"
             self.counts["repeats"] += 1
             return
         self._receipts[order.number] = receipt

@@ -159,7 +159,7 @@ class _Run:
     async def _call(self, order: Order, **options: Any) -> None:
         try:
             applied = await self._rng.choice(self._clients).execute(Bank.pay(order), **options)
-        except Rejected as error:
+        except (Rejected, CommandFailed) as error:
             ending = "raise" if isinstance(error, CommandFailed) else "reject"
             text = str(error).removeprefix("ZeroDivisionError: ")
             self._model.on_answer(order, ending, msgspec.json.decode(text, type=Receipt))

@@ -38,6 +38,7 @@ def test_model_accepts_right_answers_in_any_order() -> None:
 
 WRONG = {
     "key ran again": ([PAID, RERUN], [PAID, FIRED], "a repeat got"),
+    "failure used up its key": ([PAID, FAILED, FAILED], [PAID, FIRED], "a repeat got"),
     "uncommitted run was answered": ([RERUN], [PAID, FIRED], "differs from the answer"),
     "other code changed the past": ([PAID], [PAID, FIRED._replace(balance=85)], "should follow"),
     "failure left a row": (

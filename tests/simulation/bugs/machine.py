@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from mosaik.consensus import Consensus, Submit
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
-from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.runner import Draft, Runner
 from mosaik.machines.machine.evaluation.transaction import Workspace
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
@@ -20,7 +20,7 @@ from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.entry import EntryKind
-from tests.planting import edits, skips
+from tests.planting import edits, returns, skips
 from tests.simulation import Property, Scenario
 from tests.simulation.bugs.bug import bug
 
@@ -150,9 +150,21 @@ def timer_is_decided_on_the_applied_state(patch: pytest.MonkeyPatch) -> None:
 
 
 @machine_bug(Property.TIP, seeds=3)
-def failed_timer_stays_scheduled(patch: pytest.MonkeyPatch) -> None:
-    """Its removal is discarded with the other effects of its command."""
-    edits(Runner.run, ", fired)", ")").plant(patch)
+def failed_timer_keeps_its_due_time(patch: pytest.MonkeyPatch) -> None:
+    """Its postponement is discarded with the other effects of its command."""
+    edits(Runner.run, "(error)), fired", "(error))").plant(patch)
+
+
+@machine_bug(Property.LIVENESS, Property.ADMITTED_RUN, seeds=10)
+def failed_timer_is_dropped(patch: pytest.MonkeyPatch) -> None:
+    """It is removed, as if its command had been rejected."""
+    returns(Draft.retry_timer, []).plant(patch)
+
+
+@machine_bug(Property.ADMITTED_RUN, seeds=3)
+def failure_uses_up_its_key(patch: pytest.MonkeyPatch) -> None:
+    """A repeat gets the first failure, although every member could apply a new run."""
+    skips(Tip._leave_key_unused).plant(patch)
 
 
 @machine_bug(Property.TIP, seeds=3)

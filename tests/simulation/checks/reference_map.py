@@ -106,3 +106,7 @@ class ReferenceSessions:
                 return False
             self._keys[key] = time_ms
         return is_next
+
+    def release_key(self, header: SessionHeader) -> None:
+        """Forget the idempotency key, if any, of the command that was admitted last."""
+        self._keys.pop(header.key[:KEY_SIZE], None)

@@ -29,6 +29,8 @@ from tests.simulation.checks.violation import Property
 #: The number of rows that a migration writes, and of the keys among which its token chooses.
 MIGRATED_ROWS, ARCHIVE_KEYS = 24, 40
 RECENT_SALES: Final = 3
+#: The delays of a failed timer, which are scaled down so that a run reaches the longest.
+FIRST_RETRY_MS, MAX_RETRY_MS = 100, 300
 
 
 class Action(StrEnum):
@@ -45,6 +47,12 @@ class Action(StrEnum):
     SPIN = "spin"
     #: Blocks for longer than an election takes.
     SLEEP = "sleep"
+
+
+def action_of(action: Action, token: int, *, is_timer: bool) -> Action:
+    """Return what a run does. A timer that could fail only sells in half of its runs, so that it ends."""
+    may_fail = action in (Action.RAISE, Action.DONATE, Action.SPIN, Action.SLEEP)
+    return Action.SELL if is_timer and may_fail and token % 2 else action
 
 
 class Contents(NamedTuple):
@@ -75,6 +83,11 @@ Outcome = int | tuple[str, int]
 TOO_SLOW: Final = ("TimeLimitExceeded", 0)
 
 
+def is_failure(outcome: Outcome) -> bool:
+    """Return True for an error that is no rejection."""
+    return isinstance(outcome, tuple) and outcome[0] != "Rejected"
+
+
 class ReferenceOffice:
     """The states that the machine of one cluster must pass through.
 
@@ -84,7 +97,7 @@ class ReferenceOffice:
         states: The state at each log index.
         outcomes: By request number, the outcome at each index at which it was admitted.
         events: The token of each event, by revision.
-        timers: By key, the due time and the action.
+        timers: By key, the due time, the action and the number of failures.
     """
 
     def __init__(self, ledger: Ledger, cluster_id: bytes) -> None:
@@ -93,7 +106,7 @@ class ReferenceOffice:
         self.states: Final = [Contents()]
         self.outcomes: Final = defaultdict[int, dict[int, Outcome]](dict)
         self.events: Final[dict[int, int]] = {}
-        self.timers: Final[dict[str, tuple[int, Action]]] = {}
+        self.timers: Final[dict[str, tuple[int, Action, int]]] = {}
         self.revoked: Final = set[str]()
         self._ledger: Final = ledger
         self._committed: Final = ledger.cluster(cluster_id).committed
@@ -144,7 +157,13 @@ class ReferenceOffice:
             self._fire(entry, command["key"])
         else:
             outcome = self._run(entry, command["seat"], command["action"], command["later"])
-            self.outcomes[command["request"]][entry.index] = outcome
+            earlier = self.outcomes[command["request"]]
+            self._ledger.counts["failures repeated under a key"] += any(
+                map(is_failure, earlier.values())
+            )
+            earlier[entry.index] = outcome
+            if header is not None and is_failure(outcome):
+                self._sessions.release_key(header)
 
     def _skip(self, entry: Entry[Any], reason: str) -> None:
         self._ledger.counts[f"skipped: {reason}"] += 1
@@ -152,12 +171,20 @@ class ReferenceOffice:
         self._ledger.require(not has_run, Property.ADMITTED_RUN, f"{entry} ran: {reason}")
 
     def _fire(self, entry: Entry[Any], key: str) -> None:
-        due = sorted((at, name) for name, (at, _) in self.timers.items() if at <= entry.time_ms)
+        due = sorted((at, name) for name, (at, _, _) in self.timers.items() if at <= entry.time_ms)
         if not due or due[0][1] != key:
             self._skip(entry, "timer not due")
             return
         self._ledger.counts["timers fired"] += 1
-        self._run(entry, int(key), self.timers.pop(key)[1], None)
+        _, action, failures = self.timers.pop(key)
+        if (run := self.runs.get(entry.cursor)) is not None:
+            outcome = self._run(entry, int(key), action_of(action, run.token, is_timer=True), None)
+        else:
+            outcome = self._run(entry, int(key), action, None)
+        if is_failure(outcome):
+            self._ledger.counts["timers failed"] += 1
+            delay = min(FIRST_RETRY_MS * 2**failures, MAX_RETRY_MS)
+            self.timers[key] = entry.time_ms + delay, action, failures + 1
 
     def _run(self, entry: Entry[Any], seat: int, action: Action, later: Action | None) -> Outcome:
         run = self.runs.get(entry.cursor)
@@ -191,7 +218,7 @@ class ReferenceOffice:
                 if action == Action.DONATE and self._version == 2:
                     self._state = self._state._replace(donations=self._state.donations + 1)
                 if later is not None:
-                    self.timers[str(seat)] = entry.time_ms + 1 + run.token % 500, later
+                    self.timers[str(seat)] = entry.time_ms + 1 + run.token % 500, later, 0
         return run.token
 
     def _seats_without(self, seat: int) -> tuple[tuple[int, int, int], ...]:

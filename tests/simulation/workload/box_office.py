@@ -18,6 +18,7 @@ from mosaik.client import Client
 from mosaik.errors import (
     BatchRejected,
     ClusterLost,
+    CommandFailed,
     GroupTerminated,
     IdempotencyConflict,
     Offline,
@@ -31,7 +32,7 @@ from mosaik.machines.protocol.events import EventRequest
 from mosaik.primitives.access import Access
 from mosaik.primitives.position import Applied
 from tests.simulation.checks import Property
-from tests.simulation.checks.reference_office import Action, Outcome, ReferenceOffice
+from tests.simulation.checks.reference_office import Action, Outcome, ReferenceOffice, is_failure
 from tests.simulation.world.box_office import BoxOffice
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.node import SimNode
@@ -180,9 +181,10 @@ class OfficeWorkload:
             applied = await handle.execute(command, idempotency_key=key)
         except IdempotencyConflict:
             others = [each for used, each in self._keyed if used == key and each != command]
-            is_taken = any(self._model.outcomes[each.request] for each in others)
+            outcomes = [it for each in others for it in self._model.outcomes[each.request].values()]
+            is_taken = not all(map(is_failure, outcomes))
             self._world.require(is_taken, Property.COMMITTED_RUNS, f"the key {key} is not taken")
-        except Rejected as error:
+        except (Rejected, CommandFailed) as error:
             self._check_outcome(command, error)
         else:
             self._check_outcome(command, applied.result, int(applied))
@@ -228,17 +230,19 @@ class OfficeWorkload:
             is_revoked = caller in self._model.revoked
             self._world.require(is_revoked, Property.COMMITTED_RUNS, f"{caller!r} is not revoked")
             self._promised[command.request] = None
-        except Rejected as error:
+        except (Rejected, CommandFailed) as error:
             self._check_outcome(command, error)
         else:
             self._check_outcome(command, applied.result, int(applied))
 
-    def _check_outcome(self, command: Any, result: int | Rejected, index: int = 0) -> None:
+    def _check_outcome(
+        self, command: Any, result: int | Rejected | CommandFailed, index: int = 0
+    ) -> None:
         """Require that the outcome is committed by now. Errors and batches name no index."""
         counts, committed = self._world.ledger.counts, self._model.outcomes[command.request]
         counts["acknowledged"] += 1
         outcome: Outcome
-        if isinstance(result, Rejected):
+        if isinstance(result, Rejected | CommandFailed):
             counts[f"error: {type(result).__name__}"] += 1
             outcome = type(result).__name__, int(str(result).partition("token ")[2] or 0)
         else:

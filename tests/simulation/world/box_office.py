@@ -17,6 +17,7 @@ from tests.simulation.checks.reference_office import (
     Action,
     Contents,
     Run,
+    action_of,
 )
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
@@ -56,6 +57,7 @@ class BoxOffice(Machine, name="box office"):
         run, node = _process()
         token = run.entropy.getrandbits(31)
         run.office(node.cluster_id).runs[self.context.cursor] = self._describe_run(token)
+        action = action_of(action, token, is_timer=request == 0)
         if action is Action.REFUND:
             self.seats.pop(seat, None)
             self.cancel(str(seat))

@@ -17,10 +17,12 @@ from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.idempotency import SESSION_MS, KeyRecord
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.evaluation import parts
 from mosaik.machines.machine.replication.leader import evaluator, tip
 from mosaik.machines.machine.rows.store import Rows
 from tests.simulation.checks import MonitoredNode, Property
+from tests.simulation.checks.reference_office import FIRST_RETRY_MS, MAX_RETRY_MS
 from tests.simulation.world.box_office import BoxOffice
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
@@ -82,6 +84,8 @@ class OfficeMonitor:
             (tip, "_REFORK_BYTES", 2000),
             (evaluator, "MAX_UNAPPLIED_BYTES", rng.choice((300, 1000, 100_000))),
             (parts, "_PART_BYTES", 50),
+            (schedule, "_FIRST_RETRY_MS", FIRST_RETRY_MS),
+            (schedule, "_MAX_RETRY_MS", MAX_RETRY_MS),
         ]
 
     @property

@@ -46,6 +46,8 @@ class Executor(ABC):
         #: The caller of the commands that are being applied, and their runs if they are in sessions.
         self._caller: str | None = None
         self._runs: list[SessionRun] = []
+        #: The idempotency key that the current command uses up, unless `_apply_commands` clears this.
+        self._key = b""
 
     def apply(self, chunk: Commands, version: int, until: float) -> list[Any]:
         """Apply a chunk. Raise `ApplyError` if the machine raises or a command cannot be decoded."""
@@ -104,7 +106,11 @@ class Executor(ABC):
             return [outcome]
         self._runs = [SessionRun(header.session, header.first_unanswered, header.sequence, 1)]
         encoded: dict[int, bytes] = {}
+        self._key = header.key
         results = self._apply_commands(entry, [command], until, encoded)
+        if self._key != header.key:
+            header = header._replace(key=b"")
+        self._key = b""
         if not isinstance(results[0], VersionNotInForce):  # That uses up no sequence number or key.
             self._sessions.record(header, entry.first, entry.times_ms[0], results, encoded)
         return results

@@ -86,11 +86,21 @@ class Leader(Protocol):
         ...
 
 
+class ListedTimer(NamedTuple):
+    """The fields of a `TimerReport`."""
+
+    key: str
+    due_ms: int
+    command: str
+    failures: int
+    error: str
+
+
 class Schedule(Protocol):
     """The timers that an operator can list and cancel."""
 
-    def timers(self) -> Iterable[tuple[str, int, str]]:
-        """Return the key, the due time in milliseconds and the command's name of each, in firing order."""
+    def timers(self) -> Iterable[ListedTimer]:
+        """Return the timers in firing order."""
         ...
 
     def cancellation(self, key: str) -> object:
@@ -113,4 +123,8 @@ class MachineKind(ReplicaParts, Protocol):
 
     def schedule(self) -> Schedule:
         """Return the machine's named timers. Raise `ConfigError` if this kind has none."""
+        ...
+
+    def failed_timers(self) -> Iterable[ListedTimer]:
+        """Return the timers that wait for another attempt, in firing order."""
         ...

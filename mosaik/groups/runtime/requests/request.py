@@ -20,11 +20,11 @@ from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import (
+    ERROR_RESULTS,
     CodecError,
     MosaikError,
     Offline,
     OutcomeUnknown,
-    Rejected,
     ResultUnavailable,
     VersionNotInForce,
 )
@@ -43,7 +43,7 @@ _MAX_JOINED_BYTES: Final = 256 * 1024
 #: Commands to validate in one turn of the event loop. This takes less than half a millisecond.
 VALIDATED_PER_TURN: Final = 1024
 #: The results that a call raises.
-_REFUSALS: Final = (Rejected, VersionNotInForce, ResultUnavailable, Offline)
+_REFUSALS: Final = (*ERROR_RESULTS, VersionNotInForce, ResultUnavailable, Offline)
 
 
 def count_fitting(payloads: Sequence[bytes], start: int, commands: int, room: int) -> int:
@@ -57,7 +57,7 @@ class Outcomes(NamedTuple):
 
     Attributes:
         first: The log index of the first of them. The others follow it. 0 with an error.
-        results: The result of each, as the applier returned it. It may be a `Rejected`, a
+        results: The result of each, as the applier returned it. It may be an `ErrorResult`, a
             `VersionNotInForce`, an `EncodedResult` or an outcome of the session table.
             Empty with an error, and for a feed.
         error: None on success. Otherwise it returns the error for some of these commands: `Offline`,

@@ -8,7 +8,12 @@ due, the leader removes it and runs its command. Any other `FireTimer` does noth
 order and never early, even if it is proposed twice.
 
 A command's own changes are staged, and take effect only if it returns. A timer's removal is an effect in any
-case, so a command that raises does not fire again.
+case, so a command that is rejected does not fire again.
+
+If the command *fails*, the effects also set the timer again, with a delay that doubles up to a limit. It thus
+moves behind every timer that is due. A row of another collection, at the timer's new place, counts the
+failures, and is removed with the timer. These are ordinary changes, which a member of 0.10 applies too.
+A leader of that release leaves the row behind when it removes the timer, so a row without a timer is ignored.
 """
 
 from collections.abc import Iterator
@@ -19,16 +24,32 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.methods import NAME_FIELD
-from mosaik.machines.machine.rows.store import DEFINE, DELETE, INDEXED, PUT, VALUE, Change, Rows
+from mosaik.machines.machine.rows.store import (
+    DEFINE,
+    DELETE,
+    INDEXED,
+    PUT,
+    SORTED,
+    VALUE,
+    Change,
+    Rows,
+)
 from mosaik.machines.protocol.calls import Command
 from mosaik.primitives.entry import InternalCommand
 
 #: The limit for all timers. Each counts with its key, its command and `_OVERHEAD` bytes.
 _MAX_BYTES: Final = 128 << 20
 _OVERHEAD: Final = 128
+#: The limit for one timer's command. An entry must have room for it next to a failure.
+MAX_TIMER_COMMAND: Final = 15 << 20
 _MAX_KEY: Final = 1024
 #: About 300 years, in seconds.
 _MAX_DELAY: Final = 1e10
+#: The delay after a timer's first failure, and the longest one.
+_FIRST_RETRY_MS: Final = 1000
+_MAX_RETRY_MS: Final = 5 * 60 * 1000
+_MAX_ERROR_NAME: Final = 100
+_FAILURES: Final = "@timer_failures"
 _TIMERS: Final = "@timers"
 _TIMER_BYTES: Final = "@timer_bytes"
 
@@ -73,6 +94,13 @@ class Timer(NamedTuple):
     command: bytes
 
 
+class TimerFailures(NamedTuple):
+    """The class of the exception in a timer's last attempt, and the number of attempts that have failed."""
+
+    error: str = ""
+    attempts: int = 0
+
+
 def check_timer_key(key: object) -> str:
     """Return a valid key, or raise `ConfigError`."""
     if not isinstance(key, str) or len(key) > _MAX_KEY:
@@ -114,6 +142,36 @@ def find_timer(rows: Rows, key: str) -> Timer | None:
     return _timer(place, *row)
 
 
+def failures_of(rows: Rows, timer: Timer) -> TimerFailures:
+    """Return the failures of a timer that is set."""
+    failures = rows.collections.get(_FAILURES)
+    row: Any = None if failures is None else failures.get(_place(timer))
+    return TimerFailures(*row or ())
+
+
+def failed_timers_in(rows: Rows) -> Iterator[Timer]:
+    """Yield the timers whose last attempt has failed, in firing order."""
+    if (failures := rows.collections.get(_FAILURES)) is not None:
+        for places, _, _ in failures.scan():
+            for place in places:
+                if (row := rows.collections[_TIMERS].get(place)) is not None:
+                    yield _timer(place, *row)
+
+
+def retry_changes(rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int) -> list[Change]:
+    """Return the changes that set a timer again, after it was removed and its command has failed."""
+    doublings = min(failures.attempts - 1, _MAX_RETRY_MS.bit_length())
+    retry = timer._replace(due_ms=now_ms + min(_FIRST_RETRY_MS << doublings, _MAX_RETRY_MS))
+    staged = TimerChanges(rows)
+    staged.stage(retry.key, retry)  # Its removal has made room for it.
+    changes = staged.changes()
+    if _FAILURES not in rows.heads:
+        changes.append((DEFINE, _FAILURES, SORTED, None))
+    error = failures.error[:_MAX_ERROR_NAME]
+    changes.append((PUT, _FAILURES, _place(retry), error, failures.attempts))
+    return changes
+
+
 class TimerChanges:
     """The timers that one command starts and cancels."""
 
@@ -127,6 +185,11 @@ class TimerChanges:
         key = check_timer_key(key)
         if not isinstance(after, int | float) or not abs(after) <= _MAX_DELAY:
             raise ConfigError(f"after must be seconds up to {_MAX_DELAY:g}, not {after!r:.100}")
+        if len(command) > MAX_TIMER_COMMAND:
+            raise ConfigError(
+                f"the command of the timer {key!r:.100} takes more than {MAX_TIMER_COMMAND >> 20} MiB. "
+                "Pass ids instead of large arguments"
+            )
         key = key.encode().decode()  # A subclass of str may not survive a snapshot.
         # At least a millisecond, so that a new timer never precedes one that is already due.
         self.stage(key, Timer(now_ms + max(1, ceil(round(after * 1000, 3))), key, command))
@@ -147,6 +210,8 @@ class TimerChanges:
         for key, timer in self._staged.items():
             if (old := find_timer(self._rows, key)) is not None:
                 changes.append((DELETE, _TIMERS, _place(old)))
+                if failures_of(self._rows, old).attempts:
+                    changes.append((DELETE, _FAILURES, _place(old)))
             if timer is not None:
                 changes.append((PUT, _TIMERS, _place(timer), timer.key, timer.command))
         if changes and _TIMERS not in self._rows.heads:

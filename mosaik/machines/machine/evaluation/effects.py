@@ -17,13 +17,19 @@ class CommandStatus(IntEnum):
     FAILED = 2
     #: It needs a version that is not in force, and did not run. The result is the message in UTF-8.
     TOO_NEW = 3
+    #: It failed, and did not use up its idempotency key, as `FAILED` does. mosaik 0.10 stops at this number.
+    FAILED_KEY_UNUSED = 4
+
+    @property
+    def is_failure(self) -> bool:
+        return self in (CommandStatus.FAILED, CommandStatus.FAILED_KEY_UNUSED)
 
 
 class CommandEffects(msgspec.Struct, array_like=True, gc=False):
     """The outcome of a command and its changes. Decoding it needs no class of the application.
 
     Attributes:
-        result: None or a number that MessagePack holds, as it is. Any other result, and a `Rejected`, as
+        result: None or a number that MessagePack holds, as it is. Any other result, and an error, as
             `ResultCodec` encodes it.
         changes: The changes of rows and timers, for `Rows.apply`.
         events: The key and the encoded value of each emitted event.

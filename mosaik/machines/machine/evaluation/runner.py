@@ -26,6 +26,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from mosaik.errors import (
+    ERROR_RESULTS,
     CodecError,
     CommandFailed,
     ConfigError,
@@ -37,12 +38,16 @@ from mosaik.machines.machine.cells import HEADERS, is_own_cell
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.machine.declarations.schedule import (
+    MAX_TIMER_COMMAND,
     CancelTimer,
     FireTimer,
     Timer,
     TimerChanges,
+    TimerFailures,
+    failures_of,
     find_timer,
     first_timer,
+    retry_changes,
     timers_in,
 )
 from mosaik.machines.machine.evaluation.budget import Budget
@@ -92,6 +97,11 @@ class Draft:
         removal = TimerChanges(self.rows)
         removal.stage(key, None)
         self.rows.apply(changes := removal.changes())
+        return changes
+
+    def retry_timer(self, timer: Timer, failures: TimerFailures, now_ms: int) -> list[Change]:
+        """Set a removed timer again because its command has failed, and return the changes."""
+        self.rows.apply(changes := retry_changes(self.rows, timer, failures, now_ms))
         return changes
 
 
@@ -249,12 +259,13 @@ class Runner:
         self, draft: Draft, command: Any, context: ApplyContext, budget: Budget, room: int
     ) -> Evaluated:
         """Run a command, and advance the draft by its effects, which may take `room` bytes."""
-        timer, fired = None, list[Change]()
+        timer, fired, attempts = None, list[Change](), 0
         if type(command) is FireTimer:
             timer = first_timer(draft.rows)
             if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
                 effects = CommandEffects(CommandStatus.SUCCEEDED, None)
                 return Evaluated(effects, encode_effects(effects), None)
+            attempts = failures_of(draft.rows, timer).attempts
             fired = draft.remove_timer(timer.key)
         elif type(command) is CancelTimer:
             removal = draft.remove_timer(command.key)
@@ -273,6 +284,9 @@ class Runner:
         except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the command
             if isinstance(error, TimeLimitExceeded):
                 error.args = (text_of(error) + transaction.describe_large_row(),)
+            if timer is not None and len(timer.command) <= MAX_TIMER_COMMAND:  # 0.10 had no limit.
+                failures = TimerFailures(type(error).__name__, attempts + 1)
+                fired += draft.retry_timer(timer, failures, context.time_ms)
             effects = CommandEffects(
                 CommandStatus.FAILED, self.results.encode(_failure(error)), fired
             )
@@ -301,8 +315,6 @@ class Runner:
         try:
             result = handler.run(self._machine, command)
         except Rejected as rejection:
-            if isinstance(rejection, TimeLimitExceeded):
-                raise
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(detach(rejection)))
         except Exception as error:
             add_remedy(error)
@@ -311,8 +323,9 @@ class Runner:
         self.settings.require_unchanged()
         if timer is not None:
             result = None
-        elif isinstance(result, Rejected):
-            raise CodecError("the command returned a Rejected; raise it instead")
+        elif isinstance(result, ERROR_RESULTS):
+            kind = Rejected if isinstance(result, Rejected) else CommandFailed
+            raise CodecError(f"the command returned a {kind.__name__}; raise it instead")
         elif type(result) is str or not is_own_cell(result):
             result = self._encode_result(copy_value(result))
         return CommandEffects(

@@ -21,7 +21,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.session_header import split_effects
 
 #: How the metrics name each `CommandStatus`.
-_OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected")
+_OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "failed")
 
 
 class EffectsExecutor(ReplicaExecutor):
@@ -91,6 +91,8 @@ class EffectsExecutor(ReplicaExecutor):
             self._outcomes[at] = name_in(command), _OUTCOMES[effects.status]
             if effects.status is CommandStatus.TOO_NEW:
                 return results or [VersionNotInForce(result.decode())]
+            if effects.status is CommandStatus.FAILED_KEY_UNUSED:
+                self._key = b""
             self._runner.apply(effects)
             if type(result) is bytes:
                 if encoded is not None:

@@ -5,11 +5,17 @@ from typing import Final
 
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Propose
+from mosaik.groups.runtime.machine.kind import ListedTimer, Propose
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.machine.declarations.methods import name_in
-from mosaik.machines.machine.declarations.schedule import CancelTimer, check_timer_key
+from mosaik.machines.machine.declarations.schedule import (
+    CancelTimer,
+    Timer,
+    check_timer_key,
+    failed_timers_in,
+    failures_of,
+)
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.code import RowsCode
@@ -19,14 +25,19 @@ from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.protocol.isolation import Isolation
 
 
+def _listed(runner: Runner, timer: Timer) -> ListedTimer:
+    error, attempts = failures_of(runner.rows, timer)
+    return ListedTimer(timer.key, timer.due_ms, name_in(timer.command), attempts, error)
+
+
 class _Schedule:
     """The applied timers, for an operator. It runs no code of the application."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
 
-    def timers(self) -> Iterator[tuple[str, int, str]]:
-        return ((each.key, each.due_ms, name_in(each.command)) for each in self._runner.timers())
+    def timers(self) -> Iterator[ListedTimer]:
+        return (_listed(self._runner, each) for each in self._runner.timers())
 
     def cancellation(self, key: str) -> CancelTimer:
         return CancelTimer(check_timer_key(key))
@@ -57,3 +68,6 @@ class EffectsKind:
 
     def schedule(self) -> _Schedule:
         return _Schedule(self._runner)
+
+    def failed_timers(self) -> Iterator[ListedTimer]:
+        return (_listed(self._runner, each) for each in failed_timers_in(self._runner.rows))

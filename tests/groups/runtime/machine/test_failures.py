@@ -75,6 +75,11 @@ class Mended(Counter):
         return super().apply(command, context)
 
 
+class Failing(Counter):
+    def apply(self, command: Any, context: ApplyContext) -> int:
+        raise CommandFailed("unlucky")
+
+
 @dataclass
 class Divisor:
     value: int
@@ -127,11 +132,32 @@ async def test_failed_commands_of_a_batch_leave_no_trace_even_after_restart_with
     assert sum(each.exc_info is not None for each in caplog.records) == 1  # one per kind and second
 
 
-async def test_failed_timer_is_consumed_and_later_timers_fire(tmp_path: Path) -> None:
+async def problems_of(group: AnyGroup) -> dict[str, str]:
+    return {each.code: each.message for each in (await group.inspect()).problems}
+
+
+async def test_failed_timer_is_reported_holds_back_no_other_and_fires_with_fixed_code(
+    tmp_path: Path,
+) -> None:
     async with running(tmp_path, Ledger()) as group:
         await group.execute_many([Ledger.later(0, "a"), Ledger.later(2, "b")])
         assert (await anext(aiter(watch(group, "item", since=0)))).value == 2
-        assert group._running.activity.counters.commands_failed == 1
+        (timer,) = await group.timers()
+        assert (timer.key, timer.error, timer.failures > 0) == ("a", "ZeroDivisionError", True)
+        assert "runs divide" in (await problems_of(group))["timer_failed"]
+        await group.snapshot()
+    async with running(tmp_path, Fixed()) as group:
+        assert (await anext(aiter(watch(group, "item", since=1)))).value == 0
+        assert (await group.timers(), await problems_of(group)) == ([], {})
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["cancelled", "replaced"])
+async def test_failed_timer_can_be_removed(tmp_path: Path, *, is_replaced: bool) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        await group.execute(Ledger.later(0, "a"))
+        await until(lambda: list(group._running.host.kind.failed_timers()))
+        await (group.execute(Ledger.later(3, "a")) if is_replaced else group.cancel_timer("a"))
+        assert await problems_of(group) == {}
 
 
 async def test_result_that_precedes_a_failure_in_its_chunk_is_visible_to_a_weak_query(
@@ -145,21 +171,41 @@ async def test_result_that_precedes_a_failure_in_its_chunk_is_visible_to_a_weak_
         await fails(second)
 
 
+async def test_failure_is_no_rejection_and_leaves_its_key_to_any_command(tmp_path: Path) -> None:
+    async with running(tmp_path, Ledger()) as group:
+        with pytest.raises(CommandFailed) as raised:
+            await group.execute(Ledger.divide(0), idempotency_key="once")
+        assert not isinstance(raised.value, Rejected)
+        assert (await group.inspect()).idempotency_keys == 0
+        assert (await group.execute(Ledger.divide(2), idempotency_key="once")).result == 30
+
+
+async def test_command_failed_from_a_state_machine_stays_a_result(tmp_path: Path) -> None:
+    async with running(tmp_path, Failing()) as group:
+        with pytest.raises(CommandFailed, match="unlucky"):
+            await group.execute(Counter.Increment(13))
+
+
 @pytest.mark.slow
-async def test_retry_with_the_key_of_a_failed_command_fails_alike_even_with_fixed_code(
+async def test_retry_with_the_key_of_a_failed_command_takes_effect_once_with_fixed_code(
     tmp_path: Path,
 ) -> None:
-    for machine in (Ledger(), Fixed(), Fixed()):
+    for machine in (Ledger(), Ledger(), Fixed(), Fixed()):
         async with (
             Network("test", data_dir=tmp_path, listen="127.0.0.1:0") as network,
             harness.join(network, machine) as group,
             Client("test", bootstrap=network.addresses, key=KEY, machine=machine) as client,
         ):
-            await fails(client.execute(Ledger.divide(0), idempotency_key="once"))
-            await fails(group.execute(Ledger.divide(0), idempotency_key="once"))
+            for handle in (client, group):
+                call = handle.execute(Ledger.divide(0), idempotency_key="once")
+                await (call if isinstance(machine, Fixed) else fails(call))
+            assert await client.query(Ledger.all()) == [0] * isinstance(machine, Fixed)
             if isinstance(machine, Fixed):
                 await group.snapshot()
-            assert await client.query(Ledger.all()) == []
+            else:
+                with pytest.raises(BatchRejected) as error:
+                    await client.execute_many([Ledger.divide(0)] * 2)
+                assert [type(each) for each in error.value.results] == [CommandFailed] * 2
 
 
 async def test_exception_that_cannot_be_printed_fails_only_its_command(tmp_path: Path) -> None:

@@ -100,11 +100,13 @@ def hidden_time_limit_fails_the_command() -> None:
     assert type(failure(replicas, replicas.run("raise KeyboardInterrupt"))) is TimeLimitExceeded
 
 
-def failed_timer_is_removed() -> None:
+def failed_timer_is_postponed() -> None:
     replicas = filled()
     replicas.changes(lambda it: it.schedule(Scripted.write(), after=1, key="a"))
     assert replicas.run("1 / 0", FireTimer("a"), at=1000).effects.status is CommandStatus.FAILED
-    assert replicas.runner.next_timer() is replicas.draft.timer("a") is None
+    timer = replicas.runner.next_timer()
+    assert timer is not None
+    assert (timer.due_ms, timer) == (2000, replicas.draft.timer("a"))
 
 
 def reading_with_a_new_field_rewrites_no_row() -> None:
@@ -161,7 +163,7 @@ def migration_appears_only_when_committed() -> None:
 RULES: dict[Callable[[], None], Change] = {
     shared_object_names_both_rows: skips(Access.claim),
     hidden_time_limit_fails_the_command: edits(Runner.run, "budget.check()", "pass"),
-    failed_timer_is_removed: edits(Runner.run, "), fired)", "))"),
+    failed_timer_is_postponed: edits(Runner.run, "(error)), fired", "(error))"),
     reading_with_a_new_field_rewrites_no_row: edits(Access.save, "codec.has_converted", "False"),
     forced_change_of_a_failed_command_is_not_seen: edits(Elements.value, "access.is_query", "True"),
     scan_of_cached_records_shows_a_later_change: edits(

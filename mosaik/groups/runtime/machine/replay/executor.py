@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik._util.logging import RateLimitedLog
-from mosaik.errors import ApplyError, CodecError, Rejected
+from mosaik.errors import ERROR_RESULTS, ApplyError, CodecError, Rejected
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import ReplicaExecutor, calling
@@ -140,7 +140,7 @@ class ReplayExecutor(ReplicaExecutor):
             for command, context in zip(commands[len(results) :], contexts, strict=False):
                 try:
                     result = self._isolated(apply, command, context)
-                except Rejected as rejection:
+                except ERROR_RESULTS as rejection:  # In a log of 0.10, both were rejections.
                     result = detach(rejection)
                 if encoded is not None and type(result) not in ATOMS:
                     encoded[len(results)] = self._sessions.codec.encode(result)

@@ -1,12 +1,12 @@
 """`ReplayKind`, the `MachineKind` of a `StateMachine`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Propose, Schedule
+from mosaik.groups.runtime.machine.kind import ListedTimer, Propose, Schedule
 from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
 from mosaik.groups.runtime.machine.replay.leader import ReplayLeader
 from mosaik.groups.runtime.machine.session_table import SessionTable
@@ -45,3 +45,6 @@ class ReplayKind:
             f"only a Machine has timers, and this group runs {type(self.machine).__name__}; "
             "select another group"
         )
+
+    def failed_timers(self) -> Iterable[ListedTimer]:
+        return ()

@@ -35,7 +35,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import View
-from mosaik.errors import ApplyError, CodecError, Rejected, VersionNotInForce
+from mosaik.errors import ERROR_RESULTS, ApplyError, CodecError, VersionNotInForce
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
@@ -81,7 +81,7 @@ class VersionGate:
             if not self._isolates_queries:
                 return self._machine.query(query)
             return self._applier.isolation.run(self._machine.query, query)
-        except Rejected as rejection:
+        except ERROR_RESULTS as rejection:
             raise detach(rejection) from None
 
     def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:

@@ -10,6 +10,7 @@ from typing import Final
 from mosaik.consensus import Accepted, Consensus, Submit
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import Propose, Upgrade
+from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -45,7 +46,10 @@ class MachineLeader:
         self._applier = applier
         self._loop = asyncio.get_running_loop()
         self._alarm = Alarm(runner, port.turns, propose)
-        self.evaluator: Final = Evaluator(machine, runner, applier, self._spawn, self._on_failed)
+        allows = GroupProtocol(port, applier).allows
+        self.evaluator: Final = Evaluator(
+            machine, runner, applier, self._spawn, self._on_failed, allows
+        )
         self._resigned_term = 0
         self._paused_until = -inf
         #: The classes of the commands and exceptions that were reported in the current interval.
@@ -122,7 +126,7 @@ class MachineLeader:
         message = f"command {index} ({name_of(kind[0])}) failed with {type(error).__name__}"
         activity.remember("command_failed", message, logging.WARNING)
         if isinstance(command, FireTimer):
-            message += f", for the timer {command.key!r}"
+            message += f", for the timer {command.key!r}, which will be tried again"
         extra = activity.log_fields("command_failed", index=index)
         log.error("%s: %s", self._port.name, message, exc_info=error, extra=extra)
 

@@ -4,8 +4,11 @@ import time
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik.consensus import Position
 from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
+from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import Executor
@@ -43,7 +46,7 @@ class Tip(Executor):
     """A copy of the applied state, which commands advance ahead of their commit.
 
     Create it when the whole log is applied. ``slow`` outlives it, and holds the commands that must not run
-    on this node again.
+    on this node again. ``allows`` is `GroupProtocol.allows`.
 
     Attributes:
         index: The last entry that it includes.
@@ -56,6 +59,7 @@ class Tip(Executor):
         applier: Applier,
         slow: dict[Hashable, None],
         on_failed: FailureHandler,
+        allows: Callable[[int], bool],
     ) -> None:
         # The new table has no observers, which would acknowledge a command before its commit.
         super().__init__(applier.context_at(0).group, SessionTable(machine))
@@ -67,6 +71,7 @@ class Tip(Executor):
         self._runner = runner
         self._slow = slow
         self._on_failed = on_failed
+        self._allows = allows
         self._decode = Codec[Any](machine.command_type, strict=True).decode
         self._draft = runner.fork()
         self._forked_at = applier.applied_bytes
@@ -128,6 +133,8 @@ class Tip(Executor):
         )
         for command, context in zip(commands, self._contexts(entries), strict=True):
             effects, logged, _ = isolated(self._run, command, context, next(numbers, None))
+            if self._key and effects.status is CommandStatus.FAILED:
+                logged = self._leave_key_unused(effects) or logged
             self._effects[context.cursor.index] = logged
             self._size += len(logged)
             if effects.status is CommandStatus.TOO_NEW:
@@ -138,6 +145,13 @@ class Tip(Executor):
             if self._must_yield(until):
                 break
         return results
+
+    def _leave_key_unused(self, failure: CommandEffects) -> bytes | None:
+        """Return effects that let a repeat run again, unless some member would record the key anyway."""
+        if not self._allows(PROTOCOL_0_11):
+            return None
+        self._key = b""
+        return encode_effects(replace(failure, status=CommandStatus.FAILED_KEY_UNUSED))
 
     def _run(self, payload: bytes, context: ApplyContext, number: Hashable) -> Evaluated:
         """Run a command. ``number`` is its session and sequence number, or None."""
@@ -164,6 +178,7 @@ class Tip(Executor):
     def _identity(self, command: object, number: Hashable) -> Hashable:
         """Return what a retry has in common with this command, or None if nothing retries it."""
         if type(command) is FireTimer:
+            # A failure changes the due time, so the timer's next attempt runs.
             timer = self._draft.timer(command.key)
             return timer and (timer.key, timer.due_ms)
         return number
