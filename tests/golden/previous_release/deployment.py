@@ -109,10 +109,7 @@ class Deployment:
 
     async def serve(self, *, leader: ClusterNode) -> None:
         """Have every client work through every member while this one leads, and then check everything."""
-        async with asyncio.timeout(2 * TIMEOUT):
-            # On a busy machine, a transfer can fail and a leader can lose its office.
-            while not await self._work_under(leader):
-                pass
+        await self.lead(leader)
         await self._ask_clients("pause")
         self._leaders.add(str(self._members[leader].source))
         timers = {each.key for each in await self.operators[0].timers(limit=1000)}
@@ -123,6 +120,13 @@ class Deployment:
             release.assert_runs_in(await node.query(Ledger.process(), timeout=TIMEOUT))
         for process, release in self._clients.items():
             release.assert_runs_in(await process.request("process", timeout=TIMEOUT))
+
+    async def lead(self, leader: ClusterNode) -> None:
+        """Make a member the leader of both groups."""
+        async with asyncio.timeout(2 * TIMEOUT):
+            # On a busy machine, a transfer can fail and a leader can lose its office.
+            while not await self._work_under(leader):
+                pass
 
     async def _work_under(self, leader: ClusterNode) -> bool:
         """Return True if the member has led both groups from before the work until after it."""
@@ -158,7 +162,7 @@ class Deployment:
                 report = await operator.status(node.address)
                 assert "diverged" not in [each.code for each in report.problems], report.problems
                 # Nor was there a difference earlier, or any other error.
-                errors = re.findall(r".* (?:ERROR|CRITICAL) mosaik.*", _log(node))
+                errors = re.findall(r".* (?:ERROR|CRITICAL) mosaik.*", log_of(node))
                 unexpected = [
                     each for each in errors if "(fail) failed with LookupError" not in each
                 ]
@@ -173,7 +177,7 @@ class Deployment:
         # Members whose versions of mosaik differ do not compare their digests.
         expected = sum(each in (own, None) for each in versions.values())
         verdict = rf"group {report.group[:10]}: the state.* at index {index}\b(?: equals|\.)"
-        await until(lambda: len(re.findall(verdict, _log(node))) >= expected, TIMEOUT)
+        await until(lambda: len(re.findall(verdict, log_of(node))) >= expected, TIMEOUT)
 
     async def _work(self, nodes: Iterable[ClusterNode]) -> None:
         await self._ask_clients("work", addresses=[node.address for node in nodes])
@@ -192,5 +196,5 @@ async def _wait_online(node: ClusterNode) -> None:
     await wait_for("store")
 
 
-def _log(node: ClusterNode) -> str:
+def log_of(node: ClusterNode) -> str:
     return node.data_dir.with_suffix(".log").read_text()

@@ -83,6 +83,10 @@ class Ledger(Machine, name="ledger"):
         raise LookupError(f"no account for payment {payment.number}")
 
     @command
+    def fail_later(self, payment: Payment) -> None:
+        self.schedule(Ledger.fail(payment), after=0, key="failing")
+
+    @command
     def settle(self, position: int) -> None:
         self.settled[len(self.settled)] = position
 

@@ -1,19 +1,27 @@
 """Members of the previous release are replaced one at a time, under load from clients of both releases."""
 
+import asyncio
 import os
 import tarfile
 import tomllib
+from contextlib import chdir, suppress
+from datetime import UTC, datetime
+from decimal import Decimal
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from bench.commits import install
 from bench.processes import NotRun
 from bench.report import ROOT
-from mosaik.testing import assert_replicas_agree
-from tests.golden.previous_release.deployment import Deployment, Release
-from tests.golden.previous_release.machines import Ledger
+from mosaik import Client, CommandFailed, IdempotencyConflict
+from mosaik.testing import ProcessEnded, assert_replicas_agree
+from tests.golden.previous_release.client import TIMEOUT, connect
+from tests.golden.previous_release.deployment import Deployment, Release, log_of
+from tests.golden.previous_release.machines import Currency, Ledger, Payment
 from tests.platforms import needs_posix
+from tests.waiting import until
 
 #: Release 0.10.0. `.ci/run` names the commit too.
 PREVIOUS = "6ec4c96d"
@@ -78,3 +86,73 @@ async def test_rolling_upgrade_under_load_keeps_everything_that_was_acknowledged
             for client in ("old-client", "new-client")
             for leader in (old, new)
         }
+
+
+PAYMENT = Payment("anna", 1, Decimal(5), Currency.EUR, datetime(2024, 2, 29, tzinfo=UTC))
+
+
+async def is_used_up_by_failure(client: Client[Any, Any, Any], key: str) -> bool:
+    with pytest.raises(CommandFailed):
+        await client.execute(Ledger.fail(PAYMENT), idempotency_key=key)
+    try:
+        await client.execute(Ledger.pay(PAYMENT), idempotency_key=key)
+    except IdempotencyConflict:
+        return True
+    return False
+
+
+async def test_failure_uses_up_its_key_only_while_an_old_member_may_apply_it(
+    tmp_path: Path, old: Release, new: Release
+) -> None:
+    deployment = Deployment(tmp_path, "sqlite")
+    first, second, third = deployment.cluster
+    operator, _ = deployment.operators
+
+    async def wait_for_timer(*, is_failing: bool) -> None:
+        async with asyncio.timeout(TIMEOUT):
+            while is_failing != any(
+                each.code == "timer_failed"
+                for each in (await operator.status(first.address)).problems
+            ):
+                await asyncio.sleep(0.1)
+
+    async with (
+        deployment.running(members=old, clients={}),
+        connect(tmp_path / "node-1.toml", "group") as client,
+    ):
+        assert await is_used_up_by_failure(client, "old")
+        await deployment.replace(first, new)
+        await deployment.replace(second, new)
+        await deployment.lead(first)
+        assert await is_used_up_by_failure(client, "mixed")
+
+        # The old member applies the retry of a timer. As the leader, it drops the timer.
+        await client.execute(Ledger.fail_later(PAYMENT))
+        await wait_for_timer(is_failing=True)
+        await deployment.lead(third)
+        await wait_for_timer(is_failing=False)
+
+        # The record that all have upgraded does not end the way back.
+        await deployment.replace(third, new)
+        await until(lambda: "Ledger: every member speaks protocol" in log_of(third), TIMEOUT)
+        await deployment.replace(third, old)
+        await deployment.lead(third)  # It has a bond with the next leader.
+        await deployment.lead(first)
+        assert await is_used_up_by_failure(client, "rolled back")
+
+        await deployment.replace(third, new)
+        await third.stop(timeout=TIMEOUT)  # An outage changes nothing.
+        assert not await is_used_up_by_failure(client, "new")
+        for key in "old", "mixed", "rolled back":
+            assert await is_used_up_by_failure(client, key)
+
+        # That failure does end it, with an error.
+        with chdir(old.source), suppress(ProcessEnded):
+            await third.start(timeout=TIMEOUT)
+        await until(lambda: not third.is_running, TIMEOUT)
+        assert "Invalid enum value 4" in log_of(third)
+        with chdir(new.source):
+            await third.start(timeout=TIMEOUT)
+        await deployment.lead(third)
+        assert not await is_used_up_by_failure(client, "newer")
+        await assert_replicas_agree(deployment.cluster)
