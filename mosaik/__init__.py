@@ -50,7 +50,7 @@ if TYPE_CHECKING:
         GroupKey,
         SnapshotPolicy,
     )
-    from mosaik.machines import Machine, Table, command, query
+    from mosaik.machines import Local, Machine, Table, command, query
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
     from mosaik.primitives.encoding.records import Retired, Since
@@ -78,6 +78,7 @@ __all__ = [
     "GroupTerminated",
     "Index",
     "IndexRange",
+    "Local",
     "Machine",
     "MosaikError",
     "Network",
@@ -121,6 +122,7 @@ _HOMES = {
     "Credential": _GROUPS,
     "Index": _CURSOR,
     "IndexRange": _CURSOR,
+    "Local": _MACHINES,
     "Machine": _MACHINES,
     "Table": _MACHINES,
     "Network": "mosaik.network",

@@ -24,6 +24,7 @@ from mosaik.primitives.hard_state import LogId
 if TYPE_CHECKING:
     from mosaik.machines.key_value import KeyValue
     from mosaik.machines.machine.base import Machine
+    from mosaik.machines.machine.declarations.local import Local
     from mosaik.machines.machine.declarations.methods import command, query
 
 __all__ = [
@@ -32,6 +33,7 @@ __all__ = [
     "Counter",
     "Event",
     "KeyValue",
+    "Local",
     "LogId",
     "Machine",
     "MachineContext",
@@ -50,6 +52,7 @@ __all__ = [
 _METHODS = "mosaik.machines.machine.declarations.methods"
 _HOMES = {
     "KeyValue": "mosaik.machines.key_value",
+    "Local": "mosaik.machines.machine.declarations.local",
     "Machine": "mosaik.machines.machine.base",
     "command": _METHODS,
     "query": _METHODS,

@@ -11,14 +11,22 @@ from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import remember_scope
-from mosaik.machines.machine.declarations.definition import Definition, declare_methods, is_mutable
+from mosaik.machines.machine.declarations.definition import Definition, declare_methods
 from mosaik.machines.machine.declarations.emitter import encode_event, is_event_chunk
+from mosaik.machines.machine.declarations.immutable import (
+    attributes_of,
+    require_immutable,
+    require_immutable_member,
+)
+from mosaik.machines.machine.declarations.local import LocalValues
 from mosaik.machines.machine.declarations.methods import describe_undecodable
+from mosaik.machines.machine.declarations.running import track
 from mosaik.machines.machine.declarations.schedule import TimerChanges
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces_method
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.machines.protocol.calls import Command, Query, describe_misuse
 from mosaik.machines.protocol.context import ApplyContext, MachineContext
@@ -32,9 +40,11 @@ if TYPE_CHECKING:
 _SIGNATURE: Final = Digest("mosaik.Machine")
 #: The members of `StateMachine` that would bypass the rows.
 _FINAL: Final = ("apply", "apply_batch", "last_applied", "reset", "restore", "snapshot")
+#: The name of the `LocalValues` in the result of `__getstate__`.
+_LOCAL: Final = "_mosaik_local"
 
 
-class Machine(StateMachine[Command[Any], Query[Any], Any]):
+class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta):
     """A state machine whose commands and queries are methods, and whose state is attributes.
 
     ```python
@@ -52,8 +62,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
     On the class, `Seats.reserve("A1", "ann")` builds a command for `Group.execute`. On an instance, it
     is the plain method. Callers receive copies of results, never the machine's own objects.
 
-    Every annotated attribute that is not `ClassVar` or `Final` is state. Each instance gets its own
-    copy of the default. Only the leader runs a command, and the log holds the rows that it changed. A
+    Every annotated attribute that is not `ClassVar`, `Final` or `Local` is state. Each instance gets its
+    own copy of the default. Only the leader runs a command, and the log holds the rows that it changed. A
     `dict`, `set`, `deque` or `Table` has a row per element, and any other attribute is one row. A command
     that raises changes nothing. It may use clocks and random values, but must not block or do I/O,
     because it may run again after a change of leader. For state that cannot be declared, write a
@@ -61,6 +71,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     Once an instance has joined a group, its attributes are copies of the applied state outside commands
     and queries, and cannot be assigned.
+
+    Any other attribute of the instance or the class is a setting, unless it is marked as `Local`. A
+    setting must be immutable. It cannot be assigned in a command, or on an instance that has joined.
 
     The class statement takes two keywords, and a subclass inherits both:
 
@@ -71,7 +84,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
 
     Raises:
         ConfigError: When the class is defined, if a declaration is invalid. When it is instantiated,
-            if it has no name or a type argument is not supported.
+            if it has no name, a type argument is not supported, or a setting is mutable.
     """
 
     __name: ClassVar[str] = ""
@@ -105,7 +118,10 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         for each, attribute in cls.__definition.state.attributes.items():
             default = getattr_static(cls, each, attribute.initial())
             if not isinstance(default, StateDescriptor):
-                setattr(cls, each, StateDescriptor(each, default))
+                type.__setattr__(cls, each, StateDescriptor(each, default))
+        for each in set(dir(cls)) - cls.__definition.local:
+            if not is_internal(each):
+                require_immutable_member(f"{cls.__name__}.{each}", getattr_static(cls, each))
         cls.__definition.require_no_later_fields()
         for base in cls.__bases__:
             is_generic = bool(getattr(base, "__parameters__", ()))
@@ -131,6 +147,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         definition = self.__define(types)
         vars(self).update(_Machine__types=types, _Machine__definition=definition)
         vars(self)[RUNNER] = Runner(self, definition)
+        track(self._mosaik_runner)
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         # The state is created here, so that a subclass need not call `__init__`.
@@ -140,6 +157,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             )
         self = super().__new__(cls)
         vars(self)[RUNNER] = Runner(self, cls.__definition)
+        track(self._mosaik_runner)
         return self
 
     def __init__(self) -> None:
@@ -149,7 +167,10 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         """Return the settings, the attributes, and under one further name the timers and events."""
         runner = self._mosaik_runner
         state = {name: runner.peek(name) for name in self.__definition.state.attributes}
-        settings = {name: it for name, it in vars(self).items() if it is not self.__definition}
+        entries = attributes_of(self)
+        settings = {name: it for name, it in entries.items() if it is not self.__definition}
+        if names := self.__definition.local:
+            settings[_LOCAL] = LocalValues({it: settings.pop(it) for it in names & entries.keys()})
         return {**settings, **state, RUNNER: runner.internal_chunks()}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -159,8 +180,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         for name, value in state.items():
             if name in self.__definition.state.attributes:
                 self._mosaik_runner.set(name, value)
+            elif name == _LOCAL:
+                for local in value.values.items():
+                    object.__setattr__(self, *local)
             elif name != RUNNER:
-                vars(self)[name] = value
+                object.__setattr__(self, name, value)
 
     if not TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
 
@@ -173,18 +197,41 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
             else:
                 self.__set_undeclared(name, value)
 
+        def __delattr__(self, name: str) -> None:
+            if not self.__is_exempt(name, getattr(self, name, None)):
+                self.__require_assignable(name)
+            object.__delattr__(self, name)
+
     def __set_undeclared(self, name: str, value: Any) -> None:  # pyright: ignore[reportUnusedFunction]  # see above
-        cls = type(self)
-        is_lost = self._mosaik_runner.current.transaction is not None or is_mutable(value)
-        if is_lost and not isinstance(getattr(cls, name, None), property):
-            raise ConfigError(
-                f"{cls.__name__}.{name} is not declared, so snapshots would omit it. Declare it in the "
-                f"class body as `{name}: TYPE = DEFAULT`. If it is a setting, assign an immutable "
-                "value in __init__"
-            )
-        if not is_lost:
-            self._mosaik_runner.settings.expect(name, value)
+        if not self.__is_exempt(name, value):
+            self.__require_assignable(name)
+            require_immutable(f"{type(self).__name__}.{name}", value, self)
+        self._mosaik_runner.settings.expect(name, value)
         object.__setattr__(self, name, value)
+
+    def __is_exempt(self, name: str, value: object) -> bool:
+        """Return True if the rules for settings do not apply to this value of an undeclared name."""
+        cls = type(self)
+        if name in self.__definition.local or isinstance(getattr(cls, name, None), property):
+            return True
+        return self._mosaik_runner.current.transaction is None and replaces_method(cls, name, value)
+
+    def __require_assignable(self, name: str) -> None:
+        runner = self._mosaik_runner
+        if runner.current.transaction is not None or runner.query_context is not None:
+            raise ConfigError(
+                f"{type(self).__name__}.{name} is not declared, so a change would be lost with the "
+                f"leader. Declare state in the class body, as `{name}: TYPE = DEFAULT`. Assign a "
+                "setting before the join, as in __init__. Mark what belongs to this process in the "
+                f"class body as `{name}: Local[TYPE]`"
+            )
+
+    def __require_immutable_settings(self) -> None:
+        """Check what `vars(self)` or `object.__setattr__` has stored, as a frozen dataclass does."""
+        declared = self.__definition.state.attributes
+        for name, value in attributes_of(self).items():
+            if not (is_internal(name) or name in declared or self.__is_exempt(name, value)):
+                require_immutable(f"{type(self).__name__}.{name}", value, self)
 
     @property
     def context(self) -> MachineContext:
@@ -350,6 +397,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any]):
         # Not at the top, because a process that only defines the class needs no runtime.
         from mosaik.machines.machine.replication.kind import EffectsKind
 
+        self.__require_immutable_settings()
         return EffectsKind(self, self._mosaik_runner)
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:

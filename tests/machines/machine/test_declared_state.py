@@ -203,7 +203,7 @@ def test_undeclared_mutable_record_is_refused() -> None:
 
     with pytest.raises(ConfigError, match=r"Assigned\.stats is not declared"):
         Assigned()
-    with pytest.raises(ConfigError, match=r"Shared\.stats has no annotation"):
+    with pytest.raises(ConfigError, match=r"Shared\.stats is not declared"):
         type("Shared", (Machine,), {"stats": Stats()})
 
 

@@ -19,6 +19,7 @@ import msgspec
 import pydantic
 import pytest
 
+import mosaik
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.machines.protocol.state_machine import internals_of
@@ -229,7 +230,7 @@ def test_calls_can_be_pickled() -> None:
 
 def test_undeclared_attribute_is_an_error_unless_it_is_an_immutable_setting() -> None:
     class Forgetful(Machine, name="forgetful"):
-        LIMITS: ClassVar[list[int]] = [1]
+        LIMITS: ClassVar[tuple[int, ...]] = (1,)
         limit: Final[int]
 
         def __init__(self, limit: Any = 1) -> None:
@@ -294,6 +295,8 @@ def test_stray_entry_in_the_instance_dict_affects_no_query_or_command() -> None:
 
 
 class Configured(Options):
+    level: mosaik.Local[int] = 3
+
     def __init__(self) -> None:
         self.retries = 3
 
@@ -305,7 +308,7 @@ class Configured(Options):
     @command
     def wait_for_new_setting(self) -> None:
         with ThreadPoolExecutor() as application:
-            application.submit(setattr, self, "retries", 4).result()
+            application.submit(setattr, self, "level", 4).result()
 
 
 @pytest.mark.parametrize("name", ["retries", "unknown"])
@@ -325,10 +328,10 @@ def test_rejected_command_leaves_nothing_in_the_instance_dict() -> None:
     assert vars(options.machine) == before
 
 
-def test_setting_that_another_thread_assigns_during_a_command_stays() -> None:
+def test_local_value_that_another_thread_assigns_during_a_command_stays() -> None:
     options = MachineHarness(Configured)
     options.execute(Configured.wait_for_new_setting())
-    assert options.machine.retries == 4
+    assert options.machine.level == 4
 
 
 def test_cached_property_of_a_mixin_is_refused() -> None:
@@ -373,7 +376,7 @@ BAD_BODIES: Final = {
     "@command\ndef reset(self) -> None: ...": r"Bad\.reset would hide",
     "def reserve(self): ...": r"Bad\.reserve overrides.*decorator",
     "version: int = 0": r"Bad\.version would hide",
-    "items = {}": r"Bad\.items has no annotation",
+    "items = {}": r"Bad\.items is not declared",
     "items: list[int]": r"Bad\.items has no default",
     "items: list[int] = ['a']": r"Bad\.items: the default is not",
     "items: list[Path] = []": r"Bad\.items.*Path cannot be saved",

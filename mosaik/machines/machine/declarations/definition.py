@@ -5,14 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import (
-    Callable,
-    Collection,
-    Hashable,
-    MutableMapping,
-    MutableSequence,
-    MutableSet,
-)
+from collections.abc import Callable, Collection
 from functools import cached_property, reduce
 from itertools import chain
 from typing import Any, ClassVar, Final, NamedTuple
@@ -25,6 +18,7 @@ from mosaik.machines.machine.declarations.annotations import (
     evaluate,
     require_supported,
 )
+from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import NAME_FIELD, Method
 from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
@@ -40,7 +34,7 @@ from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
-from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
+from mosaik.primitives.encoding.records import NEVER, retired_of
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
@@ -64,12 +58,6 @@ class Handler(NamedTuple):
     arguments_version: Callable[[Any], int] | None
 
 
-def is_mutable(value: object) -> bool:
-    """Return True for a container or a record that a command could modify in place."""
-    is_open_record = is_record(type(value)) and not isinstance(value, Hashable)
-    return is_open_record or isinstance(value, MutableMapping | MutableSequence | MutableSet)
-
-
 def declare_methods(cls: type, reserved: Collection[str]) -> None:
     """Check the body of a new class and declare its methods. `reserved` holds the names of `Machine`."""
     annotations = inspect.get_annotations(cls)
@@ -88,11 +76,6 @@ def declare_methods(cls: type, reserved: Collection[str]) -> None:
             raise ConfigError(f"{where} overrides a command or query; repeat its decorator")
         elif name in annotations and name in reserved:
             raise ConfigError(f"{where} would hide Machine.{name}; rename the attribute")
-        elif name not in annotations and is_mutable(value) and not name.startswith("__"):
-            raise ConfigError(
-                f"{where} has no annotation, so snapshots would omit it. Annotate it with its type "
-                "to make it state, or with ClassVar if it is a constant"
-            )
 
 
 def _require_uncached(member: object, where: str) -> None:
@@ -110,8 +93,8 @@ class Definition:
     """Everything that is derived from a machine's class and its type `arguments`.
 
     `bases` are the class and those of its bases that may declare something, in resolution order.
-    `commands` and `queries` have the handlers by the class of their calls. An invalid declaration raises
-    `ConfigError`.
+    `commands` and `queries` have the handlers by the class of their calls. `local` names the attributes
+    that are marked as `Local`. An invalid declaration raises `ConfigError`.
     """
 
     def __init__(
@@ -145,6 +128,12 @@ class Definition:
         )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
+        self.local: Final = frozenset(
+            name
+            for base in bases
+            for name, annotation in inspect.get_annotations(base).items()
+            if is_local(annotation, base)
+        )
         self.state: Final = DeclaredState(self._attributes(bases, members))
 
     def _handler(self, method: Method, where: str) -> Handler:
@@ -278,15 +267,25 @@ class Definition:
         for base in reversed(bases):
             for name, annotation in inspect.get_annotations(base).items():
                 where = f"{self._name}.{name}"
-                if _is_constant(annotation):
+                if _is_constant(annotation) or is_local(annotation, base):
                     continue
+                if name in self.local:
+                    raise ConfigError(
+                        f"{where} is state in {base.__name__}, but Local in another class; rename one"
+                    )
                 of = substituted(evaluate(annotation, base, where), self._bindings[base])
                 if name not in members and class_in(of) is not Table:
                     raise ConfigError(
                         f"{where} has no default. Give it its value in the empty state, or annotate "
-                        "it as Final if it is a setting that __init__ assigns"
+                        "it as Final if it is a setting that __init__ assigns, or as Local if it "
+                        "belongs to this process"
                     )
                 require_supported(of, where, require_storable_state)
+                if any(has_local_mark(part) for _, part in annotations_within(of)):
+                    raise ConfigError(
+                        f"{where} is state, so no part of it can be Local. Give that part an "
+                        "attribute of its own, and put Local[...] around its whole type"
+                    )
                 default = members.get(name, {})
                 if isinstance(default, StateDescriptor):
                     default = default.default

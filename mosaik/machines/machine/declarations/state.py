@@ -14,7 +14,9 @@ from functools import partial
 from typing import Any, Final, get_args
 
 from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine.declarations.immutable import find_mutable
 from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, recorded_schema
+from mosaik.machines.machine.declarations.running import is_running
 from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.keys import has_places
@@ -45,7 +47,14 @@ class StateDescriptor:
         self.default: Final = default
 
     def __get__(self, machine: Any, owner: type | None = None) -> Any:
-        return self.default if machine is None else machine._mosaik_runner.get(self._name)
+        if machine is not None:
+            return machine._mosaik_runner.get(self._name)
+        if is_running() and find_mutable(self.default) is not None:
+            raise ConfigError(
+                f"on the class, {self._name} is only the default, and a change to it would not be "
+                f"saved. In a command or query, use self.{self._name}"
+            )
+        return self.default
 
     def __set__(self, machine: Any, value: Any) -> None:
         # Without this method, an entry in the instance's `__dict__` would hide the rows.

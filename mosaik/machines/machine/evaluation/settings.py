@@ -28,7 +28,7 @@ class SettingsGuard:
         self._expected = self._entries.copy()
 
     def expect(self, name: str, value: Any) -> None:
-        """Allow a setting that the application assigns, perhaps during a run on another thread."""
+        """Allow an assignment that `Machine` has checked, perhaps during a run on another thread."""
         self._expected[name] = value
 
     def undo(self) -> list[str]:

@@ -4,7 +4,7 @@ import types
 from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
-from mosaik import Machine, command, query
+from mosaik import Local, Machine, command, query
 from mosaik.machines import ApplyContext
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
@@ -19,7 +19,7 @@ Body = Callable[[Any], Any] | str
 
 
 class Scripted(Machine, name="scripted", version=2):
-    bodies: ClassVar[dict[str, Body]] = {}
+    bodies: ClassVar[Local[dict[str, Body]]] = {}
 
     def perform(self, kind: str) -> Any:
         body = self.bodies.get(kind, "")

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik import ConsensusConfig, Machine, MosaikError, Rejected, command, query
+from mosaik import Local, ConsensusConfig, Machine, MosaikError, Rejected, command, query
 from mosaik.consensus import Accepted, Position, Refused
 from mosaik.errors import CodecError
 from mosaik.groups.encoded_result import EncodedResult
@@ -57,7 +57,7 @@ class Clocks:
 class Tally(Machine, name="tally", version=2):
     total: int = 0
     filler: dict[int, str] = {}
-    transcript: ClassVar[list[str]] = []
+    transcript: ClassVar[Local[list[str]]] = []
 
     @command
     def add(self, amount: int, cpu: float = 0, wall: float = 0) -> int:
