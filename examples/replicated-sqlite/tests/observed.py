@@ -39,4 +39,9 @@ class Observed(Database):
 
 def for_node() -> Observed:
     """Open NODE.db beside the configuration file NODE.toml of a node of a `Cluster`."""
+    if "--config" not in sys.argv:  # The test's process needs only the classes of the results.
+        machine = Observed(":memory:")
+        machine.db.close()
+        machine.reader.close()
+        return machine
     return Observed(Path(sys.argv[sys.argv.index("--config") + 1]).with_suffix(".db"))

@@ -7,8 +7,8 @@ has named groups, an event of a group has its name as ``group``.
 With ``--control``, it also reads one request per line from standard input, such as ``{"id": 1,
 "op": "query", "value": …}``. Each request gets a ``response`` event with the same id and a
 ``result`` or an ``error``. An invalid request gets a response with a null id. The node stops when
-standard input ends. The result or `Rejected` of a command or query is a pickle in Base64, so it
-keeps its classes. The node itself loads no pickle.
+standard input ends. The ``result`` of a command or query has an ``outcome``: its result or
+`Rejected` as a client would get it, in Base64. That of a command that succeeded also has its ``index``.
 """
 
 from __future__ import annotations
@@ -16,11 +16,10 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import pickle
 import sys
 from base64 import b64encode
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -28,6 +27,7 @@ from mosaik._system.stdin import open_stdin
 from mosaik.cli.node.lines import LineWriter
 from mosaik.errors import ERROR_RESULTS
 from mosaik.groups import Consistency
+from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines import StateMachine
 from mosaik.primitives.encoding.codec import decode_json
 
@@ -83,10 +83,16 @@ class StdioRequest(msgspec.Struct, frozen=True, kw_only=True):
     strong: bool = True
 
 
+class _Outcome(NamedTuple):
+    value: Any
+    log_index: int | None = None
+
+
 async def serve_requests(
     group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any], report: ReportEvent
 ) -> None:
     """Serve requests until standard input ends."""
+    outcomes = OutcomeCodec(machine)
     async with open_stdin(_MAX_LINE) as reader, asyncio.TaskGroup() as tasks:
         while line := await reader.readline():
             try:
@@ -95,27 +101,27 @@ async def serve_requests(
                 reason = f"{type(error).__name__}: invalid request: {error}"
                 report("response", id=None, error=reason)
                 continue
-            tasks.create_task(_respond(request, group, machine, report))
+            tasks.create_task(_respond(request, group, machine, outcomes, report))
 
 
 async def _respond(
     request: StdioRequest,
     group: Group[Any, Any, Any],
     machine: StateMachine[Any, Any, Any],
+    outcomes: OutcomeCodec,
     report: ReportEvent,
 ) -> None:
     try:
         try:
             result = await _perform(request, group, machine)
         except ERROR_RESULTS as rejection:
-            result = _pickled(rejection)
+            result = _Outcome(rejection)
+        if isinstance(result, _Outcome):
+            encoded = outcomes.encode_result(result.value)
+            result = {"outcome": b64encode(encoded).decode(), "index": result.log_index}
         report("response", id=request.id, result=result)
-    except Exception as error:  # noqa: BLE001 - the application's query, or a result that cannot be pickled
+    except Exception as error:  # noqa: BLE001 - the application's query, or a result that cannot be encoded
         report("response", id=request.id, error=f"{type(error).__name__}: {error}")
-
-
-def _pickled(outcome: object) -> str:
-    return b64encode(pickle.dumps(outcome)).decode()
 
 
 async def _perform(
@@ -125,11 +131,11 @@ async def _perform(
         case "execute":
             command = decode_json(request.value, machine.command_type, request.class_name)
             applied = await group.execute(command)
-            return _pickled((int(applied), applied.result))
+            return _Outcome(applied.result, int(applied))
         case "query":
             query = decode_json(request.value, machine.query_type, request.class_name)
             consistency = Consistency.STRONG if request.strong else Consistency.WEAK
-            return _pickled((await group.query(query, consistency),))
+            return _Outcome(await group.query(query, consistency))
         case "wait_applied":
             index = msgspec.json.decode(request.value, type=int)
             return int(await group.when().committed().reaches(index))

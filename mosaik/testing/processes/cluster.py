@@ -62,8 +62,9 @@ class Cluster:
         consensus: `ConsensusConfig` options. `bootstrap_expect` defaults to the number of nodes.
         snapshots: `SnapshotPolicy` options, as in the `[snapshots]` section.
         machine: The state machine's class or factory, as `package.module:name`. The default is a
-            `Map` of strings. To mix versions, pass one for each node. This process must be able to
-            import the classes of its results and rejections.
+            `Map` of strings. To mix versions, pass one for each node. Results and rejections
+            arrive as at a client. If they have classes of the application, this process creates
+            the machine too, to read them.
         network: The network name.
         wrapper: A command prefix for each node, such as `strace -D` with a fault to inject.
         instrumented: Enable `partition`, `cut` and `disk`. The nodes then connect through a proxy

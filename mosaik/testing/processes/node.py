@@ -2,7 +2,6 @@
 
 import json
 import os
-import pickle
 import sys
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
@@ -23,6 +22,7 @@ from mosaik.testing.faults import (
     write_faults,
 )
 from mosaik.testing.processes.process import Process, ProcessEvent
+from mosaik.testing.processes.results import ResultReader
 
 #: The default timeout for waits and requests, in seconds.
 DEFAULT_TIMEOUT: Final = 30.0
@@ -59,6 +59,7 @@ class ClusterNode:
         self.settings: Final = settings
         self._config_file = directory / f"{name}.toml"
         self._peer: PeerId | None = None
+        self._results = ResultReader()
         command = [*python, "-m", "mosaik", "node", "--config", str(self._config_file)]
         command += ["--events", "--control", "--parent", str(os.getpid())]
         log = directory / f"{name}.log"
@@ -176,11 +177,11 @@ class ClusterNode:
             Rejected: The state machine refused it. The error has the machine's own class.
             CommandFailed: The command of a `Machine` raised or exceeded a limit.
             RequestFailed: The node replied with another error. `kind` is the name of the error's type.
+            CodecError: The result has classes of a machine that this process cannot create.
             ProcessEnded: The node exited, or the timeout expired. The command may have been
                 applied.
         """
-        index, result = await self._call("execute", command, timeout=timeout)
-        return index, result
+        return await self._call("execute", command, timeout=timeout)
 
     async def query(
         self, query: Any, *, strong: bool = True, timeout: float = DEFAULT_TIMEOUT
@@ -199,17 +200,19 @@ class ClusterNode:
         Raises:
             Rejected: The state machine refused it. The error has the machine's own class.
             RequestFailed: The node replied with another error. `kind` is the name of the error's type.
+            CodecError: The result has classes of a machine that this process cannot create.
             ProcessEnded: The node exited, or the timeout expired.
         """
-        return (await self._call("query", query, strong=strong, timeout=timeout))[0]
+        return (await self._call("query", query, strong=strong, timeout=timeout))[1]
 
-    async def _call(self, op: str, request: object, **options: Any) -> Any:
+    async def _call(self, op: str, request: object, **options: Any) -> tuple[Any, Any]:
         value, name = to_json(request), type(request).__name__
         reply = await self.process.request(op, value=value, class_name=name, **options)
-        outcome = pickle.loads(b64decode(reply))  # noqa: S301  # The test's own child wrote it.
+        machine = self.settings.get("group", {}).get("machine")
+        outcome = self._results.read(b64decode(reply["outcome"]), machine)
         if isinstance(outcome, ERROR_RESULTS):
             raise outcome
-        return outcome
+        return reply["index"], outcome
 
     async def wait_applied(self, index: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Wait until this node has applied the log up to `index`.

@@ -59,7 +59,10 @@ class WatchedMap(Map[str, str]):
         return super().apply(command, context)
 
     def query(self, query: Any) -> Any:
-        return self.stalls(query) if isinstance(query, Stalls) else super().query(query)
+        if isinstance(query, Stalls):
+            # For its own classes, the test's process would create this machine, and plant its bug.
+            return msgspec.to_builtins(self.stalls(query))
+        return super().query(query)
 
     def stalls(self, query: Stalls) -> list[Stall]:
         """Return the longest stalls of this node's loop, longest first."""
