@@ -17,6 +17,7 @@ class DequeView(ContainerView, MutableSequence[Any]):
     """Stands for a `deque`."""
 
     __slots__ = ("_elements",)
+    stands_for = deque
 
     @property
     def maxlen(self) -> Any:

@@ -7,7 +7,7 @@ The places of a dict are serial numbers, which keep the order of insertion. Thos
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false
 
 import operator
-from collections import Counter
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from itertools import islice
 from typing import Any, ClassVar, Final
@@ -148,6 +148,8 @@ class TableView(_MappingView, Table[Any, Any]):
     """Stands for a `Table`."""
 
     __slots__ = ("_elements",)
+    stands_for = Table
+    __init__ = object.__init__  # type: ignore[assignment]  # not that of `Table`
 
     def _end(self, side: int) -> bytes:
         return bytes(self._elements.rows.end(side))
@@ -172,6 +174,7 @@ class DictView(_MappingView):
     """Stands for a `dict`."""
 
     __slots__ = ("_elements",)
+    stands_for: ClassVar[Any] = dict
     is_indexed = True
     _on_resize = "dictionary changed size during iteration"
 
@@ -197,8 +200,9 @@ class DictView(_MappingView):
             raise TypeError("a DictView is not JSON serializable")
         return repr(self)
 
-    def fromkeys(self, *arguments: Any) -> Any:
-        return self._elements.empty.fromkeys(*arguments)
+    @classmethod
+    def fromkeys(cls, *arguments: Any) -> Any:
+        return cls.stands_for.fromkeys(*arguments)
 
     __or__ = on_copy(operator.or_)
     __ror__ = reflected(operator.or_)
@@ -212,6 +216,7 @@ class OrderedDictView(DictView):
     """Stands for an `OrderedDict`."""
 
     __slots__ = ()
+    stands_for = OrderedDict
     _on_resize = "OrderedDict mutated during iteration"
 
     def _iterate(self, what: int, reverse: bool) -> Iterator[Any]:
@@ -233,6 +238,7 @@ class DefaultDictView(DictView):
     """Stands for a `defaultdict`. The keys that a query adds by reading them end with the query."""
 
     __slots__ = ()
+    stands_for = defaultdict
 
     @property
     def default_factory(self) -> Any:
@@ -265,6 +271,7 @@ class CounterView(DictView):
     """Stands for a `Counter`, and borrows those of its methods that work on any mapping."""
 
     __slots__ = ()
+    stands_for = Counter
 
     def __missing__(self, key: Any) -> Any:
         return 0

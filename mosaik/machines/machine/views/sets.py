@@ -29,6 +29,7 @@ class SetView(ContainerView):
     """Stands for a `set`. Comparing or intersecting it with a small set reads only that set's rows."""
 
     __slots__ = ("_elements",)
+    stands_for = set
 
     def __contains__(self, item: object) -> bool:
         return self._find(item) is not None

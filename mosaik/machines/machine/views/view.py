@@ -11,7 +11,7 @@ import dis
 import operator
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, MutableSequence, MutableSet
 from reprlib import recursive_repr
 from types import FrameType
 from typing import Any, ClassVar, Final
@@ -22,7 +22,7 @@ from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
 
 #: How code in C complains of a view. `json` names its `__class__`, and others its type.
 _COMPLAINT: Final = re.compile(
-    r"(Dict|Counter|Set|Deque)ContainerView\b|([dD]ict|Counter) is not JSON"
+    r"(Dict|Counter|Set|Deque|Table)View\b|([dD]ict|Counter) is not JSON"
 )
 #: The function for the bytecode instruction of each augmented assignment.
 _AUGMENTED: Final[dict[bytes, Callable[[Any, Any], Any]]] = {
@@ -31,6 +31,7 @@ _AUGMENTED: Final[dict[bytes, Callable[[Any, Any], Any]]] = {
     for each in dis.get_instructions(compile(f"a {sign}= b", "", "exec"))
     if each.opname == "BINARY_OP"
 }
+_BINARY_OP: Final = dis.opmap["BINARY_OP"]
 
 
 def add_remedy(error: Exception) -> None:
@@ -59,17 +60,20 @@ def reflected(
 ) -> Any:
     """Return a reflected operator, such as ``__rsub__``, which Python calls for ``other - view``.
 
-    ``operand(view, other)`` returns the real container that takes the view's place. It is a copy of the
-    whole view, unless the operator needs only a part of it.
-
-    A built-in set does not accept a view, so Python falls back to the same method for ``other -= view``.
-    That must change ``other`` in place, because a row may hold that very set. The arguments are the same
-    in both cases, so the method reads the caller's bytecode instruction to tell them apart.
+    Python also calls this method for `members -= view`, which must modify `members`, because a row may
+    hold that set. Only the caller's instruction tells it from `members - view`. Through a function
+    such as `operator.isub` nothing does, so that raises `TypeError` if the left side could be modified.
     """
 
     def method(self: Any, other: Any) -> Any:
         frame = calling_frame()
         instruction = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
+        if instruction[0] != _BINARY_OP and isinstance(other, MutableSet | MutableSequence):
+            raise TypeError(
+                f"a function cannot apply an operator to a {type(other).__name__} and "
+                f"{elements_of(self).where}, which is a view of rows. Pass its copy(), or write "
+                "the operator itself"
+            )
         return _AUGMENTED.get(instruction, operation)(real(other), operand(self, other))
 
     return method
@@ -81,14 +85,22 @@ def calling_frame() -> FrameType:
 
 
 class ContainerView:
-    """A container whose elements are rows. It `is_indexed` if a key does not determine its place."""
+    """A container whose elements are rows. It `is_indexed` if a key does not determine its place.
+
+    Code such as `dataclasses.asdict` calls `type(view)(items)`. That returns an instance of `stands_for`.
+    """
 
     __slots__ = ()
+    stands_for: ClassVar[Any]
     is_indexed: ClassVar[bool] = False
     _elements: Elements
 
-    def __init__(self, elements: Elements) -> None:
-        self._elements = elements  # type: ignore[misc]  # Each subclass has the slot.
+    def __new__(cls, *arguments: Any, **named: Any) -> Any:
+        if not arguments or type(arguments[0]) is not Elements:
+            return cls.stands_for(*arguments, **named)
+        self = object.__new__(cls)
+        self._elements = arguments[0]  # type: ignore[misc]  # Each subclass has the slot.
+        return self
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
