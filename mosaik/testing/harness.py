@@ -17,6 +17,7 @@ from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
+from mosaik.testing.machines.real_dicts import require_same_answer
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -35,7 +36,8 @@ class MachineHarness(Generic[C, Q, R]):
     """Runs a state machine as a group would, and checks it after every call.
 
     Commands pass through the real codec and the version check. The state and the results of a `Machine`
-    are encoded as in a group, and there is no time limit.
+    are encoded as in a group, and there is no time limit. A query that returns text is repeated on a second
+    machine whose dicts are real ones instead of views, and must give the same answer.
 
     A `StateMachine` must be deterministic, so each of its commands is also applied to a second machine,
     which is restored from a snapshot just before if it supports snapshots. The two must agree. These
@@ -157,10 +159,13 @@ class MachineHarness(Generic[C, Q, R]):
         Raises:
             VersionNotInForce: The query needs a later version.
             StateChanged: The query changed the state.
+            AssertionError: The query gives another answer with real dicts.
         """
         self._require_in_force(query)
         if self._runner is not None:
-            return self._isolated(self.machine.query, query)
+            answer = self._isolated(self.machine.query, query)
+            require_same_answer(self._runner, self._twin, query, answer, self._isolated)
+            return answer
         before = _state_of(self.machine)
         try:
             return self._isolated(self.machine.query, query)

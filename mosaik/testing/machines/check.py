@@ -25,7 +25,12 @@ def check_machine(
     * a step takes two seconds of CPU time;
     * a query changes the state;
     * a row, an event or a command's result cannot be saved, or one object is in two rows;
-    * the invariant does not hold.
+    * the invariant does not hold;
+    * a result or the state differs after a change of leader, as when a module's global holds state;
+    * it differs if the dicts are real ones instead of views, as when an encoder has a fallback.
+
+    The last two are checked on up to 20 sequences, in forked processes. They ignore values that vary
+    from run to run. Where there is no `fork`, that includes those which depend on a global.
 
     There is a warning if no valid arguments are found for a method, or if the result of a query cannot be
     sent to a client.

@@ -10,12 +10,15 @@ refer to earlier values by position. So it gets a limited number of runs, and `_
 
 The last failure is kept here, and Hypothesis' own report is dropped. A machine that is not deterministic may
 pass a sequence that has failed before, and Hypothesis would then report only that the test is flaky.
+
+`comparison` needs this process's globals as they were before any command. So it comes first, and gets its
+sequences from a search in a forked process. Its finding is reported only if the search proper has none.
 """
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 from unittest.mock import patch
@@ -25,6 +28,7 @@ from hypothesis import strategies as st
 from hypothesis.errors import Flaky, HypothesisException
 
 from mosaik._system.cpu_timer import cpu_timer
+from mosaik._system.forks import call_in_fork
 from mosaik.errors import MosaikError, Rejected
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
@@ -33,6 +37,7 @@ from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.annotations import class_in, union_members
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.testing.harness import MachineHarness
+from mosaik.testing.machines.comparison import FORK_SECONDS, Comparison, Difference
 from mosaik.testing.machines.values import Source, Values
 
 Factory = Callable[[], StateMachine[Any, Any, Any]]
@@ -46,6 +51,8 @@ _DELAYS: Final = (1.0, 0.001, 60.0, 3600.0, 86_400.0, 400 * 86_400.0)
 _STEP_SECONDS: Final = 2.0
 #: The runs that Hypothesis gets for shrinking. A limit in time would make the report vary.
 _SHRINK_RUNS: Final = 250
+#: The sequences for `Comparison`. Each costs four forks.
+_COMPARED: Final = 20
 
 
 class _OutOfRuns(BaseException):
@@ -117,6 +124,7 @@ class Search:
     def __init__(self, factory: Factory, invariant: Callable[[Any], object] | None) -> None:
         self._factory, self._invariant = factory, invariant
         machine = factory()
+        self._name = type(machine).__name__
         #: The codec of each type of request. A machine without queries has a placeholder for them.
         self._codecs: dict[Any, Codec[Any]] = {
             member: Codec(of, strict=True)
@@ -128,21 +136,55 @@ class Search:
         self._passed: list[_Run] = []
         self._failure: tuple[_Run, Exception] | None = None
 
-    def check(self, examples: int | Iterable[Any]) -> None:
+    def check(self, examples: int | Sequence[Any]) -> None:
         """Raise `AssertionError` for the shortest failing sequence."""
+        try:
+            difference, unfinished = self._compare(examples), ""
+        except ChildProcessError as error:
+            difference, unfinished = None, str(error)
         if isinstance(examples, int):
-            self._search(examples)
+            self._search(examples, _SHRINK_RUNS)
         else:
             self._fails(examples)
         self._shorten()
         if self._failure is not None:
-            run, error = self._failure
-            raise AssertionError(self._report(run, error)) from error
+            run, failure = self._failure
+            problem = f"fails with {type(failure).__name__}: {failure}"
+            raise AssertionError(self._report(run.steps, problem)) from failure
+        if difference is not None:
+            raise AssertionError(self._report(difference.steps, difference.problem))
+        if unfinished:
+            _warn(f"could not try a change of leader: {unfinished}")
         for of, refusal in self._refusals.items():
             if refusal is not None:
                 remedy = "Pass a sequence of steps as examples= to check it"
                 _warn(f"generated no valid {class_in(of).__name__} ({refusal!s:.300}). {remedy}")
         self._warn_of_unsendable_results()
+
+    def _compare(self, examples: int | Sequence[Any]) -> Difference | None:
+        comparison = Comparison(self._factory, _time_limit)
+        if not isinstance(examples, int):
+            return comparison.find([*examples], range(1, len(examples)))
+        codecs = {class_in(of).__name__: codec for of, codec in self._codecs.items()}
+
+        def generate() -> list[list[Any]]:
+            self._search(examples, shrink_runs=0)
+            # Encoded, because not every argument can be pickled.
+            return [[*map(encode, run.steps)] for run in self._passed if self._failure is None]
+
+        def encode(step: Any) -> Any:
+            name = step.__class__.__name__
+            return step if isinstance(step, int | float) else (name, codecs[name].encode(step))
+
+        def decode(step: Any) -> Any:
+            return step if isinstance(step, int | float) else codecs[step[0]].decode(step[1])
+
+        examples = min(examples, 2 * _COMPARED)
+        for encoded in sorted(call_in_fork(generate, FORK_SECONDS), key=len)[-_COMPARED:]:
+            steps = [*map(decode, encoded)]
+            if difference := comparison.find(steps, [len(steps) // 2]):
+                return difference
+        return None
 
     def _warn_of_unsendable_results(self) -> None:
         """They are no failure, because a member's own queries get any result."""
@@ -170,8 +212,8 @@ class Search:
             if not any(self._fails(steps[:start] + steps[stop:]) for start, stop in spans):
                 return
 
-    def _search(self, examples: int) -> None:
-        runs_left = _SHRINK_RUNS
+    def _search(self, examples: int, shrink_runs: int) -> None:
+        runs_left = shrink_runs
 
         @seed(0)
         @settings(
@@ -254,18 +296,18 @@ class Search:
                 self._failure = run, error
             raise _Failed from error
 
-    def _report(self, run: _Run, error: Exception) -> str:
+    def _report(self, sequence: Sequence[Any], problem: str) -> str:
         source = Source()
         steps = "".join(
             f"    {source.of(step)},{'  # seconds pass' * isinstance(step, int | float)}\n"
-            for step in run.steps
+            for step in sequence
         )
         arguments = source.name(self._factory, "factory")
         if self._invariant is not None:
             arguments += f", invariant={source.name(self._invariant, 'invariant')}"
         imports = "\n".join(sorted({"from mosaik.testing import check_machine", *source.imports}))
         return (
-            f"{type(run.machine).__name__} fails with {type(error).__name__}: {error}\n"
+            f"{self._name} {problem}\n"
             f"To reproduce it:\n\n{imports}\n\nsteps = [\n{steps}]\n"
             f"check_machine({arguments}, examples=steps)"
         )

@@ -155,7 +155,9 @@ def test_mutable_setting_is_refused_wherever_it_is_put(value: object) -> None:
         lambda: derive(__slots__=("it",))(value),
         lambda: setattr(derive(), "it", value),
     ):
-        with pytest.raises(ConfigError, match=r"\.it is not declared as state.*`it: Local\[TYPE\]`"):
+        with pytest.raises(
+            ConfigError, match=r"\.it is not declared as state.*`it: Local\[TYPE\]`"
+        ):
             put()
 
 

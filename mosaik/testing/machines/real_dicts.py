@@ -1,0 +1,79 @@
+"""Compare what a `Machine` does on views with what it does on real dicts.
+
+An encoder that is written in C does not take a view for a dict. If it has a fallback, it calls that instead
+of raising, and the view cannot tell this from any other use. Sets and deques get the fallback anyway.
+"""
+
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.views.mappings import DictView
+from mosaik.machines.protocol.calls import preview
+from mosaik.testing.machines.leaves import leaves_of, unordered_leaves
+
+#: How often a difference must repeat. A tossed coin would pass for one in a million tries.
+ROUNDS: Final = 10
+REMEDY: Final = (
+    "A library has not recognized a view of rows as a dict, as happens to an encoder with a "
+    "fallback. Pass it the attribute's copy()"
+)
+
+
+@contextmanager
+def real_dicts(runner: Runner) -> Generator[None]:
+    """Give the commands and queries within the block real dicts in place of views."""
+    get = runner.get
+    copies: dict[int, tuple[Any, Any]] = {}
+
+    def get_real(name: str) -> Any:
+        view, transaction = get(name), runner.current.transaction
+        if transaction is None or not isinstance(view, DictView):
+            return view
+        if id(view) not in copies:
+            copies[id(view)] = view, view.copy()
+        if not transaction.access.is_query:
+            runner.set(name, copies[id(view)][1])
+        return copies[id(view)][1]
+
+    vars(runner)["get"] = get_real
+    try:
+        yield
+    finally:
+        del vars(runner)["get"]
+
+
+def require_same_answer(
+    runner: Runner, twin: Any, query: Any, answer: Any, isolated: Callable[..., Any]
+) -> None:
+    """Raise `AssertionError` if a query's text depends on views. It runs on `twin`, with `runner`'s rows."""
+    if not any(isinstance(leaf, str | bytes) for _, leaf in leaves_of(answer)):
+        return
+    other = runner_of(twin)
+    assert other is not None
+    assert runner.query_context is not None
+    other.join(runner.query_context, Budget)
+    other.rows = runner.rows.fork()
+
+    def ask() -> Any:
+        try:
+            return isolated(twin.query, query)
+        except Exception as error:  # noqa: BLE001 - it is the other answer
+            return f"raises {error!r}"
+
+    def ask_with_real_dicts() -> Any:
+        with real_dicts(other):
+            return ask()
+
+    real = ask_with_real_dicts()
+    seen, expected = unordered_leaves(answer), unordered_leaves(real)
+    if seen != expected and all(
+        unordered_leaves(ask()) == seen and unordered_leaves(ask_with_real_dicts()) == expected
+        for _ in range(ROUNDS)
+    ):
+        raise AssertionError(
+            f"{preview(query)} returns {answer!r:.300}, but {real!r:.300} with real dicts. {REMEDY}"
+        )
