@@ -1,6 +1,7 @@
 """`Machine`: a plain class whose state is rows, and whose effects are replicated.
 
-* `base` has the class itself, `metaclass` guards its attributes, and `declarations/` reads the body of a subclass.
+* `base` has the class itself, and `metaclass` guards its attributes.
+* `declarations/` reads the body of a subclass.
 * `rows/` holds the state, `cells` converts its values, and `views/` presents it as containers.
 * `evaluation/` turns a command into effects.
 * `replication/` does that at the leader of a group, and applies the effects on every member.

@@ -37,6 +37,7 @@ class MachineMeta(_Base):
 
 
 def is_internal(name: str) -> bool:
+    """Return True for a name that the application has not chosen."""
     return name.startswith(_INTERNAL)
 
 
@@ -47,7 +48,7 @@ def replaces_method(cls: type, name: str, value: object) -> bool:
 
 def _is_setting(cls: Any, name: str) -> bool:  # pyright: ignore[reportUnusedFunction]  # see above
     # The class has no definition while its class statement runs.
-    definition = vars(cls).get("_Machine__definition")
+    definition = cls.__dict__.get("_Machine__definition")
     return definition is not None and not is_internal(name) and name not in definition.local
 
 

@@ -31,6 +31,8 @@ _OUTSIDE_STATE: Final = (
 
 
 class Difference(NamedTuple):
+    """A sequence whose runs differ, and the description that follows the machine's name."""
+
     steps: list[Any]
     problem: str
 
@@ -99,8 +101,8 @@ class Comparison:
         plain = self._run(steps)
         for change in (*changes, None):
             if problem := self._differs(steps, change, ROUNDS, plain):
-                shorter, change = self._shorten(steps, change)
-                confirmed = self._differs(shorter, change, ROUNDS)
+                shorter, moved = self._shorten(steps, change)
+                confirmed = self._differs(shorter, moved, ROUNDS)
                 return Difference(shorter, confirmed) if confirmed else Difference(steps, problem)
         return None
 
@@ -121,7 +123,9 @@ class Comparison:
         vary = partial(self._run, steps, change, has_real_dicts=change is None)
         plain, varied = plain or self._run(steps), vary()
         one, other = leaves(plain), leaves(varied)
-        lasting = [key for key in one if key in other and one[key] != other[key]]
+        lasting: list[tuple[str, Any]] = [
+            key for key in one if key in other and one[key] != other[key]
+        ]
         for _ in range(rounds - 1):
             for run, first in (partial(self._run, steps), one), (vary, other):
                 again = leaves(run()) if lasting else {}

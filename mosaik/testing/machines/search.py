@@ -165,10 +165,11 @@ class Search:
         comparison = Comparison(self._factory, _time_limit)
         if not isinstance(examples, int):
             return comparison.find([*examples], range(1, len(examples)))
+        generated = min(examples, 2 * _COMPARED)
         codecs = {class_in(of).__name__: codec for of, codec in self._codecs.items()}
 
         def generate() -> list[list[Any]]:
-            self._search(examples, shrink_runs=0)
+            self._search(generated, shrink_runs=0)
             # Encoded, because not every argument can be pickled.
             return [[*map(encode, run.steps)] for run in self._passed if self._failure is None]
 
@@ -179,7 +180,6 @@ class Search:
         def decode(step: Any) -> Any:
             return step if isinstance(step, int | float) else codecs[step[0]].decode(step[1])
 
-        examples = min(examples, 2 * _COMPARED)
         for encoded in sorted(call_in_fork(generate, FORK_SECONDS), key=len)[-_COMPARED:]:
             steps = [*map(decode, encoded)]
             if difference := comparison.find(steps, [len(steps) // 2]):

@@ -258,8 +258,8 @@ def test_local_attribute_is_neither_saved_nor_undone(monkeypatch: pytest.MonkeyP
 
 def test_copy_shares_local_values_and_pickle_omits_them() -> None:
     orders = Orders()
-    orders.calls = orders.last = 2
     assert_type(orders.calls, int)
+    orders.calls = orders.last = 2
     assert copy.copy(orders).lock is copy.deepcopy(orders).lock is orders.lock
     loaded = pickle.loads(pickle.dumps(orders))
     assert (loaded.last, loaded.fee, loaded.calls, hasattr(loaded, "lock")) == (2, 1, 0, False)
@@ -269,7 +269,10 @@ def test_copy_keeps_a_setting_in_a_slot() -> None:
     assert copy.copy(derive(__slots__=("it",))(5)).it == 5
 
 
-@pytest.mark.parametrize("of", [Local[Any], Local[int] | None, ClassVar[Local[Any]]])
+MARK: Final[Any] = Local
+
+
+@pytest.mark.parametrize("of", [MARK[Any], MARK[int] | None, ClassVar[Local[Any]]])
 def test_local_marks_an_inherited_attribute_and_is_inherited(of: Any) -> None:
     ids, mixin = count(), type("Mixin", (), {"it": []})
     marked = derive(mixin, __annotations__={"it": of})

@@ -84,14 +84,14 @@ def test_check_passes_random_values_and_a_global_that_affects_nothing() -> None:
 def test_ids_from_a_global_are_found_only_because_the_leader_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    run = comparison.Comparison._run
+    run: Any = comparison.Comparison._run
 
     def never_changing(self: Any, steps: Any, change: int | None = None, **options: Any) -> Any:
         return run(self, steps, **options)
 
     steps = [GlobalIds.place()] * 2
     with monkeypatch.context() as patch:
-        replaces(comparison.Comparison._run, never_changing).plant(patch)
+        replaces(run, never_changing).plant(patch)
         check_machine(GlobalIds, examples=steps)
     assert "the leader changes" in report_of(GlobalIds, examples=steps)
 

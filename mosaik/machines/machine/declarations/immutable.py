@@ -75,7 +75,9 @@ def require_immutable_member(where: str, member: Any) -> None:
     """Do `require_immutable` for a member of a class, unless it is a method or another descriptor."""
     if isinstance(member, staticmethod):
         member = attrgetter("__func__")(member)
-    if isinstance(member, MethodType | partial) or not hasattr(member.__class__, "__get__"):
+    if issubclass(member.__class__, MethodType | partial) or not hasattr(
+        member.__class__, "__get__"
+    ):
         require_immutable(where, member)
 
 

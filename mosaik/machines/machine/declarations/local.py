@@ -40,6 +40,7 @@ def is_local(annotation: Any, owner: type) -> bool:
 
 
 def has_local_mark(of: Any) -> bool:
+    """Return True if the outermost `Annotated` of an evaluated type comes from `Local`."""
     return get_origin(of) is Annotated and any(each is _MARK for each in get_args(of)[1:])
 
 

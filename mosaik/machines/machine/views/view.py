@@ -68,9 +68,11 @@ def reflected(
     def method(self: Any, other: Any) -> Any:
         frame = calling_frame()
         instruction = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
-        if instruction[0] != _BINARY_OP and isinstance(other, MutableSet | MutableSequence):
+        if instruction[0] != _BINARY_OP and issubclass(
+            other.__class__, MutableSet | MutableSequence
+        ):
             raise TypeError(
-                f"a function cannot apply an operator to a {type(other).__name__} and "
+                f"a function cannot apply an operator to a {other.__class__.__name__} and "
                 f"{elements_of(self).where}, which is a view of rows. Pass its copy(), or write "
                 "the operator itself"
             )

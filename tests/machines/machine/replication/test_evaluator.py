@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from mosaik import Local, ConsensusConfig, Machine, MosaikError, Rejected, command, query
+from mosaik import ConsensusConfig, Local, Machine, MosaikError, Rejected, command, query
 from mosaik.consensus import Accepted, Position, Refused
 from mosaik.errors import CodecError
 from mosaik.groups.encoded_result import EncodedResult

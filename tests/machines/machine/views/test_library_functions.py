@@ -46,7 +46,7 @@ def test_function_that_rebuilds_a_container_gives_the_answer_of_python(name: str
         lambda it: astuple(Box(it)),
         lambda it: type(it)(),
         lambda it: type(it)(it),
-        lambda it: type(it).fromkeys("a"),
+        lambda it: operator.methodcaller("fromkeys", "a")(type(it)),
     ]
     seen: list[Any] = []
     Replicas(it=(of, value)).read(
@@ -64,7 +64,7 @@ def test_operator_function_gives_the_answer_of_python_or_the_remedy(name: str) -
     def apply(function: Any, left: Any, right: Any) -> Any:
         try:
             result = function(left := deepcopy(left), right)
-        except (TypeError, AttributeError, KeyError) as error:
+        except (TypeError, AttributeError, KeyError, ValueError) as error:
             return "remedy" if "copy()" in str(error) else type(error)
         # The order in which a set is iterated is not Python's.
         return [Counter(it) for it in (left, result)], result is left
