@@ -272,11 +272,14 @@ def test_copy_keeps_a_setting_in_a_slot() -> None:
 MARK: Final[Any] = Local
 
 
-@pytest.mark.parametrize("of", [MARK[Any], MARK[int] | None, ClassVar[Local[Any]]])
+@pytest.mark.parametrize("of", [MARK[Any], MARK[int] | None, "ClassVar[Local[Gone]]"])
 def test_local_marks_an_inherited_attribute_and_is_inherited(of: Any) -> None:
     ids, mixin = count(), type("Mixin", (), {"it": []})
-    marked = derive(mixin, __annotations__={"it": of})
-    assert derive(marked)(ids).it is ids
+
+    class Marked(mixin, Holder):  # type: ignore[valid-type,misc]
+        __annotations__ = {"it": of}
+
+    assert derive(Marked)(ids).it is ids
 
 
 def test_local_is_refused_within_state_and_in_place_of_inherited_state() -> None:

@@ -149,7 +149,7 @@ class TableView(_MappingView, Table[Any, Any]):
 
     __slots__ = ("_elements",)
     stands_for = Table
-    __init__ = object.__init__  # not that of `Table`
+    __init__: Any = object.__init__  # not that of `Table`
 
     def _end(self, side: int) -> bytes:
         return bytes(self._elements.rows.end(side))

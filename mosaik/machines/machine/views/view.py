@@ -68,9 +68,7 @@ def reflected(
     def method(self: Any, other: Any) -> Any:
         frame = calling_frame()
         instruction = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
-        if instruction[0] != _BINARY_OP and issubclass(
-            other.__class__, MutableSet | MutableSequence
-        ):
+        if instruction[0] != _BINARY_OP and _is_modifiable(other):
             raise TypeError(
                 f"a function cannot apply an operator to a {other.__class__.__name__} and "
                 f"{elements_of(self).where}, which is a view of rows. Pass its copy(), or write "
@@ -79,6 +77,10 @@ def reflected(
         return _AUGMENTED.get(instruction, operation)(real(other), operand(self, other))
 
     return method
+
+
+def _is_modifiable(operand: object) -> bool:
+    return isinstance(operand, MutableSet | MutableSequence)
 
 
 def calling_frame() -> FrameType:
