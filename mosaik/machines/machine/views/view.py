@@ -60,9 +60,13 @@ def reflected(
 ) -> Any:
     """Return a reflected operator, such as ``__rsub__``, which Python calls for ``other - view``.
 
-    Python also calls this method for `members -= view`, which must modify `members`, because a row may
-    hold that set. Only the caller's instruction tells it from `members - view`. Through a function
-    such as `operator.isub` nothing does, so that raises `TypeError` if the left side could be modified.
+    ``operand(view, other)`` returns the real container that takes the view's place. It is a copy of the
+    whole view, unless the operator needs only a part of it.
+
+    A built-in set does not accept a view, so Python falls back to the same method for ``other -= view``.
+    That must change ``other`` in place, because a row may hold that very set. The arguments are the same
+    in both cases, so the method reads the caller's bytecode instruction to tell them apart. A call of
+    `operator.isub` looks like one of `operator.sub`, so both raise `TypeError` if ``other`` is mutable.
     """
 
     def method(self: Any, other: Any) -> Any:
