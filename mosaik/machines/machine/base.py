@@ -21,7 +21,7 @@ from mosaik.machines.machine.declarations.immutable import (
 from mosaik.machines.machine.declarations.local import LocalValues
 from mosaik.machines.machine.declarations.methods import describe_undecodable
 from mosaik.machines.machine.declarations.running import track
-from mosaik.machines.machine.declarations.schedule import TimerChanges
+from mosaik.machines.machine.declarations.schedule import check_timer_key
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
@@ -60,17 +60,19 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     ```
 
     On the class, `Seats.reserve("A1", "ann")` builds a command for `Group.execute`. On an instance, it
-    is the plain method. Callers receive copies of results, never the machine's own objects.
+    is a method that other commands may call. Callers receive copies of results, never the machine's own
+    objects.
 
     Every annotated attribute that is not `ClassVar`, `Final` or `Local` is state. Each instance gets its
     own copy of the default. Only the leader runs a command, and the log holds the rows that it changed. A
     `dict`, `set`, `deque` or `Table` has a row per element, and any other attribute is one row. A command
-    that raises changes nothing. It may use clocks and random values, but must not block or do I/O,
-    because it may run again after a change of leader. For state that cannot be declared, write a
-    `StateMachine`.
+    that raises changes nothing, even if another command has called it and catches the error. It may use
+    clocks and random values, but must not block or do I/O, because it may run again after a change of
+    leader. For state that cannot be declared, write a `StateMachine`.
 
-    Once an instance has joined a group, its attributes are copies of the applied state outside commands
-    and queries, and cannot be assigned.
+    An instance that has joined no group is plain Python. Once it has joined, its attributes are read-only
+    copies of the applied state outside commands and queries. There, and on any thread that a command
+    starts, a write or the call of a command raises `ConfigError`.
 
     Any other attribute of the instance or the class is a setting, unless it is marked as `Local`. A
     setting must be immutable. It cannot be assigned in a command, or on an instance that has joined.
@@ -166,7 +168,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     def __getstate__(self) -> dict[str, Any]:
         """Return the settings, the attributes, and under one further name the timers and events."""
         runner = self._mosaik_runner
-        state = {name: runner.peek(name) for name in self.__definition.state.attributes}
+        state = {name: runner.export(name) for name in self.__definition.state.attributes}
         entries = attributes_of(self)
         settings = {name: it for name, it in entries.items() if it is not self.__definition}
         if names := self.__definition.local:
@@ -254,10 +256,11 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         return MachineContext(cursor, time_ms, group, version, caller)
 
     def __outside_command(self, member: str) -> ConfigError:
-        return ConfigError(
+        error = ConfigError(
             f"{type(self).__name__}.{member} works only while a command is applied. In a test, "
             "run the command through mosaik.testing.MachineHarness"
         )
+        return self._mosaik_runner.outside.refusal(error)
 
     def __require_command(self, member: str) -> Transaction:
         if (transaction := self._mosaik_runner.current.transaction) is None:
@@ -266,12 +269,6 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             raise changed_by_query(f"called {type(self).__name__}.{member}")
         transaction.access.check()
         return transaction
-
-    def __timers(self, member: str) -> TimerChanges:
-        transaction = self.__require_command(member)
-        if transaction.timers is None:
-            transaction.timers = TimerChanges(transaction.access.rows)
-        return transaction.timers
 
     def schedule(self, command: Command[Any], *, after: float, key: str) -> None:
         """From a command, start a timer that runs another command later.
@@ -292,10 +289,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             ConfigError: No command is running, an argument is invalid, or all timers together
                 would exceed 128 MiB. Each takes 128 bytes besides its key and command.
         """
-        timers, context = self.__timers("schedule()"), self.context
+        transaction, context = self.__require_command("schedule()"), self.context
         # The copy has real containers in place of views.
         encoded = self.__definition.encode_scheduled(copy_value(command), context.version)
-        timers.start(key, encoded, context.time_ms, after)
+        transaction.timers_to_change(check_timer_key(key)).start(
+            key, encoded, context.time_ms, after
+        )
 
     def cancel(self, key: str) -> None:
         """From a command, remove the timer with this key if there is one. See `schedule`.
@@ -303,7 +302,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         Raises:
             ConfigError: No command is running.
         """
-        self.__timers("cancel()").stage(key, None)
+        self.__require_command("cancel()").timers_to_change(key).stage(key, None)
 
     def emit(self, key: str, value: object = None) -> None:
         """Publish an event from a command. `mosaik.coordination.watch` delivers it.

@@ -202,7 +202,7 @@ def find_header(rows: Rows, name: bytes) -> bytes:
 
 
 def _is_immutable(layout: Layout) -> bool:
-    if layout.has_identity or layout.shape.is_mutable:
+    if layout.has_identity or layout.shape.is_mutable or layout.shape.may_change:
         return False
     has_private = getattr(layout.shape.cls, "__private_attributes__", None)
     return not has_private and all(type(it.fixed_default()) in ATOMS for it in layout.added)

@@ -30,12 +30,15 @@ _ORDINARY: Final[dict[type, Shape]] = {
 }
 
 
-def copy_value(value: Any) -> Any:
-    """Return a deep copy. Unlike `deepcopy`, it runs no `__post_init__` and does not recurse."""
+def copy_value(value: Any, builders: dict[type, Shape] = _ORDINARY) -> Any:
+    """Return a deep copy. Unlike `deepcopy`, it runs no `__post_init__` and does not recurse.
+
+    `builders` has the shapes that build the copies of some classes, in place of their own.
+    """
     if type(value) in ATOMS:
         return value
     copies: dict[int, Any] = {}
-    if (started := _start(value, copies)) is None:
+    if (started := _start(value, copies, builders)) is None:
         return copies[id(value)]
     stack: list[tuple[Shape, Names, Any, Any, list[Any]]] = []
     shape, names, empty, parts = started
@@ -46,7 +49,7 @@ def copy_value(value: Any) -> Any:
         for part in remaining:
             if type(part) in ATOMS:
                 done.append(part)
-            elif id(part) in copies or (started := _start(part, copies)) is None:
+            elif id(part) in copies or (started := _start(part, copies, builders)) is None:
                 done.append(copies[id(part)])
             else:
                 stack.append((shape, names, empty, remaining, done))
@@ -62,7 +65,9 @@ def copy_value(value: Any) -> Any:
             done.append(copy)
 
 
-def _start(value: Any, copies: dict[int, Any]) -> tuple[Shape, Names, Any, Sequence[Any]] | None:
+def _start(
+    value: Any, copies: dict[int, Any], builders: dict[type, Shape]
+) -> tuple[Shape, Names, Any, Sequence[Any]] | None:
     """Add the copy of a value to `copies` and return None, or return what remains to be copied."""
     cls: Any = value.__class__
     shape = shape_of(cls)
@@ -73,12 +78,12 @@ def _start(value: Any, copies: dict[int, Any]) -> tuple[Shape, Names, Any, Seque
     if shape is None:
         copies[id(value)] = _copy_other(value)
         return None
-    shape = _ORDINARY.get(cls, shape)
+    shape = builders.get(cls, shape)
     if not ATOMS.issuperset(map(type, parts)):
         is_created = shape.is_mutable or shape.is_object
         empty = copies.setdefault(id(value), shape.new()) if is_created else None
         return shape, names, empty, parts
-    if shape.is_mutable or cls in _ORDINARY:
+    if shape.is_mutable or shape.may_change or cls in builders:
         copies[id(value)] = shape.build(shape.new() if shape.is_mutable else None, names, parts)
     else:
         copies[id(value)] = value

@@ -20,7 +20,8 @@ def register_type(
     class and the bytes are stored, so every later release must be able to read them.
 
     Args:
-        cls: The exact class of the values. If it defines a hash, they must be immutable.
+        cls: The exact class of the values. If it defines a hash, they can be keys, and are saved
+            without their identity.
         encode: Returns the bytes of a value, which must be the same while the value is unchanged.
         decode: Returns a new value. It gets bytes from clients too, so it must not use `pickle`.
 

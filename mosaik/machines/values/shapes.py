@@ -63,12 +63,14 @@ class Shape:
 
     Attributes:
         is_mutable: Whether a value can change, or is otherwise told apart by its identity.
+        may_change: Whether a value that is saved by its content may still change, so that it must be
+            neither shared nor cached.
         is_scalar: Whether the parts are always immutable.
         is_object: Whether a value has attributes. `new` then works even if it is frozen.
         is_unordered: Whether the order of the parts depends on the process.
     """
 
-    is_mutable = is_object = is_scalar = is_unordered = False
+    is_mutable = may_change = is_object = is_scalar = is_unordered = False
 
     def __init__(self, cls: Any) -> None:
         self.cls: Final = cls
@@ -90,6 +92,11 @@ class Shape:
         if self.is_mutable:
             return lambda parts: self.build(self.new(), names, parts)
         return partial(self.build, None, names)
+
+    def refill(self, value: Any, names: Names, parts: Sequence[Any]) -> None:
+        """Replace the parts of a value that can change, or raise `UnsupportedValue`."""
+        value.clear()
+        self.build(value, names, parts)
 
     def hashed(self, parts: Sequence[Any]) -> int:
         """Return how many of the first parts are keys."""
@@ -121,14 +128,22 @@ class _Registered(_Scalar):
     """A class from `register_type`. Its one part is an atom, so a value need not exist before it."""
 
     is_scalar = False
+    may_change = True
 
     def __init__(self, cls: Any) -> None:
         encode, decode = CONVERTERS[cls]
         super().__init__(cls, lambda value: (encode(value),), decode)
+        # With a hash of its own, a value can be a key, and is saved without its identity.
         self.is_mutable = cls.__hash__ in (None, object.__hash__)
 
     def new(self) -> Any:
         return None
+
+    def refill(self, value: Any, names: Names, parts: Sequence[Any]) -> None:
+        raise UnsupportedValue(
+            f"it modified a {self.cls.__name__} in place, which is a registered type. Raise before "
+            "you modify it, or assign a new value instead"
+        )
 
 
 class _Member(Shape):
@@ -240,6 +255,7 @@ class _Object(Shape):
         self.is_mutable = not is_frozen(cls)
         # A query may fill a cache on one replica alone. A frozen object computes the same again.
         self._derived = frozenset((*_DERIVED, *(() if self.is_mutable else cached_properties(cls))))
+        self.may_change = bool(cached_properties(cls))  # What it caches may be mutable.
         self._slots: dict[str, Any] = {
             name: each
             for base in cls.__mro__[::-1]
@@ -276,6 +292,14 @@ class _Object(Shape):
             else:
                 slots[name].__set__(value, set(part) if name == FIELDS_SET else part)
         return value
+
+    def refill(self, value: Any, names: Names, parts: Sequence[Any]) -> None:
+        for name in self.split(value)[0]:
+            if name not in self._slots:
+                del value.__dict__[name]
+            elif name not in names:
+                self._slots[name].__delete__(value)
+        _Object.build(self, value, names, parts)
 
     def builder(self, names: Names) -> Callable[[list[Any]], Any]:
         cls = self.cls

@@ -35,6 +35,7 @@ from msgspec.msgpack import Ext
 
 from mosaik.errors import CodecError
 from mosaik.machines.values.classes import ANY_VALUE, Classes, Layout, has_identity
+from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.shapes import (
     ATOMS,
     FIELDS_SET,
@@ -338,7 +339,7 @@ class Reader:
         shape, names, _, added, removed = layout
         if added or removed:
             given = dict(zip(names, parts, strict=True))
-            given |= {each.name: each.fixed_default() for each in added}
+            given |= {each.name: copy_value(each.fixed_default()) for each in added}
             order = dict.fromkeys([*(each.name for each in fields_of(shape.cls)), *names])
             names = tuple(name for name in order if name in given and name not in removed)
             parts = [given[name] for name in names]

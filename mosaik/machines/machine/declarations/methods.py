@@ -4,7 +4,8 @@ Theory of operation
 -------------------
 Each decorated method gets a `msgspec.Struct` with one field per argument. Reading the method from the
 class returns that struct, so `Seats.reserve("A1", "ann")` builds a value that can be encoded. Reading
-it from an instance returns the plain method.
+it from an instance returns a method. That of a command asks the machine's runner, which undoes the call if it
+raises. The runner itself calls the undecorated function, so the outermost call pays nothing for that.
 
 A call is encoded as a map: `{"@": "reserve", "seat": "A1", "who": "ann"}`. So only the method's name
 in the log and the names and types of its arguments matter. The struct fills in defaults when the
@@ -17,8 +18,7 @@ from __future__ import annotations
 import inspect
 import types
 from collections.abc import Callable
-from copy import deepcopy
-from functools import partial
+from functools import partial, wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
 import msgspec
@@ -27,6 +27,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import evaluate, require_supported
 from mosaik.machines.protocol.calls import Command, Query
 from mosaik.machines.values.classes import require_storable
+from mosaik.machines.values.copying import copy_value
 from mosaik.primitives.encoding.annotations import variables_of
 from mosaik.primitives.encoding.records import NEVER, since_of
 
@@ -87,6 +88,7 @@ class Method:
             )
         _require_first_definition(function)
         self.function: Callable[..., Any] = function
+        self._method: Callable[..., Any] = function
         self.name: str = function.__name__ if name is None else name
         self.base = base
         self.since: int = since
@@ -105,6 +107,9 @@ class Method:
             raise ConfigError(f"{where}: annotate the result, with `-> None` if there is none")
         self.result = evaluate(signature.return_annotation, owner, where)
         require_supported(self.result, f"{where}, result", require_storable)
+        self._method = _with_own_defaults(self.function, parameters)
+        if self.base is Command:
+            self._method = _through_runner(self._method, where)
         self._identity = (
             self.base,
             self.name,
@@ -191,9 +196,43 @@ def _require_first_definition(function: Callable[..., Any]) -> None:
 
 def _default(parameter: inspect.Parameter) -> Any:
     value = parameter.default
-    if value.__hash__ is None:  # mutable, so calls must not share it
-        return msgspec.field(default_factory=partial(deepcopy, value))
+    if _has_mutable_default(parameter):
+        return msgspec.field(default_factory=partial(copy_value, copy_value(value)))
     return value
+
+
+def _has_mutable_default(parameter: inspect.Parameter) -> bool:
+    return (
+        parameter.default is not _EMPTY and copy_value(parameter.default) is not parameter.default
+    )
+
+
+def _with_own_defaults(
+    function: Callable[..., Any], parameters: list[inspect.Parameter]
+) -> Callable[..., Any]:
+    """Return a method that gives each call its own copy of a mutable default."""
+    if not (mutable := [each for each in parameters if _has_mutable_default(each)]):
+        return function
+    signature = inspect.Signature(parameters)
+
+    @wraps(function)
+    def method(machine: Any, /, *args: Any, **kwargs: Any) -> Any:
+        call = signature.bind(*args, **kwargs)
+        for each in mutable:
+            call.arguments.setdefault(each.name, copy_value(each.default))
+        call.apply_defaults()
+        return function(machine, *call.args, **call.kwargs)
+
+    return method
+
+
+def _through_runner(function: Callable[..., Any], where: str) -> Callable[..., Any]:
+    @wraps(function)
+    def method(machine: Any, /, *args: Any, **kwargs: Any) -> Any:
+        with machine._mosaik_runner.calling(where, (*args, *kwargs.values())):
+            return function(machine, *args, **kwargs)
+
+    return method
 
 
 class TypedMethod(Method, Generic[Build_co, Run_co]):
@@ -210,7 +249,7 @@ class TypedMethod(Method, Generic[Build_co, Run_co]):
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         if instance is None:
             return getattr(self, "call", self)
-        return types.MethodType(self.function, instance)
+        return types.MethodType(self._method, instance)
 
 
 class _CommandDecorator(Protocol):
@@ -240,7 +279,8 @@ def command(
 
     Its arguments and result must be annotated. It may run again after a change of leader, so it must
     do no I/O. It refuses a command by raising `Rejected`. Any other exception is a bug, and the caller
-    gets `CommandFailed`. Either way, the command changes nothing.
+    gets `CommandFailed`. Either way, the command changes nothing, even if another command has called it
+    and catches the error.
 
     Args:
         method: The method, when the decorator is used without arguments.

@@ -16,7 +16,7 @@ failures, and is removed with the timer. These are ordinary changes, which a mem
 A leader of that release leaves the row behind when it removes the timer, so a row without a timer is ignored.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from math import ceil
 from typing import Any, Final, NamedTuple
 
@@ -204,6 +204,19 @@ class TimerChanges:
             )
         self._bytes += growth
         self._staged[key] = timer
+
+    def reversal(self, key: str) -> Callable[[], None]:
+        """Return a function that takes back whatever is staged for a key from now on."""
+        was_staged, timer, size = key in self._staged, self._staged.get(key), self._bytes
+
+        def reverse() -> None:
+            self._bytes = size
+            if was_staged:
+                self._staged[key] = timer
+            else:
+                self._staged.pop(key, None)
+
+        return reverse
 
     def changes(self) -> list[Change]:
         changes: list[Change] = []

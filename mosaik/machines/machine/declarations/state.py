@@ -20,6 +20,7 @@ from mosaik.machines.machine.declarations.running import is_running
 from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.keys import has_places
+from mosaik.machines.values.read_only import read_only_copy
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.stream import Writer, pack
 from mosaik.machines.values.table import Table
@@ -44,17 +45,21 @@ class StateDescriptor:
 
     def __init__(self, name: str, default: Any) -> None:
         self._name: Final = name
-        self.default: Final = default
+        self.default: Final = copy_value(default)
 
     def __get__(self, machine: Any, owner: type | None = None) -> Any:
         if machine is not None:
             return machine._mosaik_runner.get(self._name)
+        # A read-only copy cannot refuse a change to a record's field, which a command would expect saved.
         if is_running() and find_mutable(self.default) is not None:
-            raise ConfigError(
-                f"on the class, {self._name} is only the default, and a change to it would not be "
-                f"saved. In a command or query, use self.{self._name}"
-            )
-        return self.default
+            raise self._refusal()
+        return read_only_copy(self.default, self._refusal)
+
+    def _refusal(self) -> ConfigError:
+        return ConfigError(
+            f"on the class, {self._name} is only the default, and a change to it would not be saved. "
+            f"In a command or query, use self.{self._name}. Elsewhere, take a copy.deepcopy() of it"
+        )
 
     def __set__(self, machine: Any, value: Any) -> None:
         # Without this method, an entry in the instance's `__dict__` would hide the rows.

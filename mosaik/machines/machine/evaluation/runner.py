@@ -11,7 +11,8 @@ A member stages those on a fork, which replaces the applied rows after the last 
 hooks have run, so a new leader or a restored snapshot knows what is left to do.
 
 The machine's attributes lead to the transaction of the calling thread. A migration on a worker thread and a
-query on the event loop thus see their own rows, and no other thread can see a draft.
+query on the event loop thus see their own rows, and no other thread can see a draft. `Outside` serves the
+code that has no transaction, and `InnerCall` surrounds a command that another one calls.
 
 An instance that has joined no group keeps real objects for its attributes, so that its methods work as plain
 calls. They are converted to rows whenever rows are needed.
@@ -19,7 +20,7 @@ calls. They are converted to rows whenever rows are needed.
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
@@ -57,13 +58,15 @@ from mosaik.machines.machine.evaluation.effects import (
     decode_effects,
     encode_effects,
 )
+from mosaik.machines.machine.evaluation.inner_call import InnerCall
+from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
 from mosaik.machines.machine.evaluation.retirement import remove_retired, require_no_retired_timer
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
-from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace
+from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace, assigned_form
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
-from mosaik.machines.machine.views.access import Access
-from mosaik.machines.machine.views.view import add_remedy
+from mosaik.machines.machine.views.access import Access, changed_by_query
+from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.machines.protocol.calls import preview, text_of
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.protocol.events import EventHistory
@@ -141,6 +144,7 @@ class Runner:
         #: None until the machine has joined.
         self.query_context: Callable[[], ApplyContext] | None = None
         self._query_budget: Callable[[], Budget] = Budget
+        self.outside = Outside()
         #: For tests: gets a query and the attributes that it modified in vain.
         self.on_modified: Callable[[Any, list[str]], None] | None = None
         #: The attributes of a machine that has not joined, as far as they were used.
@@ -156,6 +160,7 @@ class Runner:
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """From now on, only effects change the state. The arguments are called for queries."""
         self.query_context, self._query_budget = context, budget
+        self.outside = Outside()
         self._plain.clear()
 
     def enforce(self, record: MachineRecord) -> None:
@@ -169,20 +174,24 @@ class Runner:
         if (transaction := self.current.transaction) is not None:
             return transaction.get(name)
         if self.query_context is not None:
-            return self.peek(name)
+            where = self.definition.state.attributes[name].where
+            return self.outside.read(where, partial(self._peek, name))
         if name not in self._plain:
-            self.set(name, self.peek(name))
+            self.set(name, self._peek(name))
         return self._plain[name]
 
-    def peek(self, name: str) -> Any:
-        """Return the value of an attribute outside any command, for reading only. Safe in any thread."""
-        if name in self._plain:
-            return self._plain[name]
+    def export(self, name: str) -> Any:
+        """Return an attribute for a copy of the machine, which may modify it."""
+        is_outside = self.query_context is not None and self.current.transaction is None
+        return self._peek(name) if is_outside else self.get(name)
+
+    def _peek(self, name: str, copy: Callable[[Any], Any] = copy_value) -> Any:
+        """Return a copy of an attribute in the applied rows. Safe in any thread."""
         with self._changing:
             rows = self.rows.fork()
         transaction = self._open(rows, _no_limit, is_query=True)
         try:
-            return copy_value(transaction.get(name))
+            return copy(transaction.get(name))
         finally:
             transaction.close()
 
@@ -192,18 +201,30 @@ class Runner:
             return
         attribute = self.definition.state.attributes[name]
         if self.query_context is not None:
-            raise ConfigError(
-                f"{attribute.where} is replicated, so only a command can assign it. Build one on "
-                "the class, not on the instance, and pass it to execute()"
+            raise self.outside.write_refusal(attribute.where, "assign")
+        self._plain[name] = assigned_form(attribute, value)
+
+    def calling(self, where: str, arguments: Iterable[Any]) -> AbstractContextManager[None]:
+        """Return the context for a command that is called as a method, or refuse the call."""
+        if (transaction := self.current.transaction) is None:
+            if self.query_context is None:
+                return nullcontext()
+            raise self.outside.refusal(
+                ConfigError(
+                    f"{where} was called on an instance that has joined a group, which would save "
+                    f"nothing. Call it on the class, as in execute({where}(...))"
+                )
             )
-        self._plain[name] = attribute.stored(value)
+        if transaction.access.is_query:
+            raise changed_by_query(f"called the command {where}")
+        return InnerCall(transaction, where, arguments)
 
     def rows_with(self, values: dict[str, Any]) -> Rows:
         """Return a fork of the applied rows in which attributes have these values."""
         rows = self.rows.fork()
         transaction = self._open(rows, _no_limit, is_query=False)
         for name, value in sorted(values.items()):
-            transaction.set(name, value)
+            transaction.set(name, real(value))  # A view is that of another machine.
         rows.apply(transaction.changes())
         transaction.close()
         return rows
@@ -243,10 +264,13 @@ class Runner:
         transaction.context = context
         transaction.revision = draft.event_revision
         self.current.transaction = transaction
+        self.outside.running = access
         return transaction
 
     def _end(self, transaction: Transaction) -> None:
         self.current.transaction = None
+        if self.outside.running is transaction.access:  # A cancelled migration may end late.
+            self.outside.running = None
         transaction.close()
         self.settings.undo()
 
@@ -315,6 +339,7 @@ class Runner:
         try:
             result = handler.run(self._machine, command)
         except Rejected as rejection:
+            transaction.access.require_sound_verdict(rejection)
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(detach(rejection)))
         except Exception as error:
             add_remedy(error)
@@ -505,14 +530,29 @@ class Runner:
         old.clear()
 
     def snapshot(self) -> Iterator[bytes]:
+        transaction = self.current.transaction
+        if transaction is not None and not transaction.access.is_query:
+            raise ConfigError(
+                "a command cannot call snapshot(), which would lack its changes; take a "
+                "copy.deepcopy() of the machine"
+            )
         rows = self._visible_rows().snapshot()
         return chain([SNAPSHOT_MARK], snapshot_events(self.history), rows)
 
     def internal_chunks(self) -> list[bytes]:
-        """Return a snapshot without the attributes."""
-        rows = self.rows.fork()
+        """Return a snapshot without the attributes. In a command, it has only that command's events."""
+        transaction, history = self.current.transaction, self.history
+        if transaction is None or transaction.access.is_query:
+            rows = self.rows.fork()
+        else:
+            rows = transaction.access.rows.fork()
+            rows.apply(transaction.timers.changes() if transaction.timers else ())
+            history = EventHistory()
+            history.clear(transaction.revision)
+            for key, value in transaction.events:
+                history.append(key, value)
         rows.apply((DROP, name) for name in (*self.definition.state.attributes, HEADERS))
-        return [SNAPSHOT_MARK, *snapshot_events(self.history), *rows.snapshot()]
+        return [SNAPSHOT_MARK, *snapshot_events(history), *rows.snapshot()]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         remaining = iter(chunks)

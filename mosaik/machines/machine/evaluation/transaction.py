@@ -18,7 +18,7 @@ the type of a key to one that needs the other form.
 
 import logging
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from mosaik.errors import CodecError
@@ -171,22 +171,56 @@ class Transaction:
     def get(self, name: str) -> Any:
         if name in self._values:
             self.access.check()
-        else:
+        elif self.access.savepoint is None:
             self._values[name] = self._load(name, self._workspace.attributes[name])
+        else:
+            self._load_for_good(name)
+        if (savepoint := self.access.savepoint) is not None:
+            savepoint.watch(self._values[name])
         return self._values[name]
+
+    def _load_for_good(self, name: str) -> None:
+        """Load an attribute past the savepoint, which would take the rows of a default for writes."""
+        savepoint, self.access.savepoint = self.access.savepoint, None
+        try:
+            self.get(name)
+        finally:
+            self.access.savepoint = savepoint
 
     def set(self, name: str, value: Any) -> None:
         attribute = self._workspace.attributes[name]
         if self.access.is_query:
             raise changed_by_query(f"assigned {attribute.where}")
+        if (savepoint := self.access.savepoint) is not None:
+            savepoint.steps.append(self._reversal_of_set(name))
         if name in self._loaded and value is not self._values[name]:
             del self._loaded[name]
-        is_kept = isinstance(value, ContainerView) and attribute.has_rows(value.__class__)
-        self._values[name] = value if is_kept else attribute.stored(value)
+        self._values[name] = assigned_form(attribute, value)
         if self._values[name] is not value and type(value) in (set, dict):
             self._copied[name] = value, value.copy()
 
+    def _reversal_of_set(self, name: str) -> Callable[[], None]:
+        tables: tuple[dict[str, Any], ...] = self._values, self._loaded, self._copied
+        entries = [{name: table[name]} if name in table else {} for table in tables]
+
+        def reverse() -> None:
+            for table, entry in zip(tables, entries, strict=True):
+                table.pop(name, None)
+                table.update(entry)
+
+        return reverse
+
+    def timers_to_change(self, key: str) -> TimerChanges:
+        """Return the timers, of which the caller will start or cancel one."""
+        if self.timers is None:
+            self.timers = TimerChanges(self.access.rows)
+        if (savepoint := self.access.savepoint) is not None:
+            savepoint.steps.append(self.timers.reversal(key))
+        return self.timers
+
     def _require_no_lost_write(self) -> None:
+        if self.access.failure is not None or self.access.lent:
+            self.access.require_nothing_lost()
         for name, (original, assigned) in self._copied.items():
             if original != assigned:
                 raise CodecError(
@@ -335,6 +369,12 @@ class Transaction:
         self.access.close()
         for elements in self._opened:
             elements.close()
+
+
+def assigned_form(attribute: Attribute, value: Any) -> Any:
+    """Return what an assignment binds an attribute to. A view stays the same object."""
+    is_kept = isinstance(value, ContainerView) and attribute.has_rows(value.__class__)
+    return value if is_kept else attribute.stored(value)
 
 
 def _not_in_force(what: str, version: int) -> CodecError:

@@ -1,6 +1,7 @@
 """`Access`: what the views of one command or query share."""
 
 from collections.abc import Callable
+from threading import get_ident
 from typing import Any, Final
 
 from mosaik.errors import CodecError, ConfigError
@@ -13,6 +14,8 @@ from mosaik.machines.machine.cells import (
 )
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.machine.views.savepoint import Savepoint
+from mosaik.machines.values.object_state import ObjectState
 
 #: The cell of a new value until the command ends. No encoded value is empty.
 UNSAVED: Final = b""
@@ -22,9 +25,26 @@ class Access:
     """Reads and writes the cells of one command or query.
 
     `check` raises when the time is up. `headers` has those that the written cells name.
+
+    Attributes:
+        thread: The only thread that may write.
+        savepoint: That of the innermost command that another has called.
+        failure: Why nothing may be saved, even if the code goes on and returns.
+        lent: The copies that other threads took meanwhile, and what they held; see `Outside`.
     """
 
-    __slots__ = ("_owners", "check", "codec", "headers", "is_query", "rows")
+    __slots__ = (
+        "_owners",
+        "check",
+        "codec",
+        "failure",
+        "headers",
+        "is_query",
+        "lent",
+        "rows",
+        "savepoint",
+        "thread",
+    )
 
     def __init__(
         self, rows: Rows, codec: CellCodec, check: Callable[[], None], is_query: bool
@@ -34,6 +54,10 @@ class Access:
         self.check = check
         self.is_query = is_query
         self.headers: dict[bytes, None] = {}
+        self.thread = get_ident()
+        self.savepoint: Savepoint | None = None
+        self.failure: Exception | None = None
+        self.lent: dict[str, tuple[Any, list[ObjectState]]] = {}
         #: What describes the row of each object with identity, by the object's `id`.
         self._owners: dict[int, tuple[Callable[[Any], str], Any]] = {}
 
@@ -92,8 +116,29 @@ class Access:
                 "its key in the other"
             )
 
+    def require_nothing_lost(self) -> None:
+        """Raise if the rows would lack a write, or hold one that had to be undone."""
+        if self.failure is not None:
+            raise self.failure
+        for where, (_, states) in self.lent.copy().items():
+            if any(each.has_changed() for each in states):
+                raise written_by_thread(f"modified its copy of {where}")
+
+    def require_sound_verdict(self, rejection: Exception) -> None:
+        """Raise the `failure`, unless this rejection caused it and has only been passed on since."""
+        if self.failure is not None and self.failure.__cause__ is not rejection:
+            raise self.failure
+
     def close(self) -> None:
         self._owners.clear()
+
+
+def written_by_thread(what: str) -> ConfigError:
+    """Return the error for a command or hook during which another thread tried to change the state."""
+    return ConfigError(
+        f"another thread {what}. Only the thread of a command or migration can change the state: "
+        "give other threads plain values, and store what they return"
+    )
 
 
 def changed_by_query(what: str) -> ConfigError:

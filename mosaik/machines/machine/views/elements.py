@@ -7,21 +7,29 @@ it in place, so all such objects are encoded when it ends.
 
 Rows are added and removed in the collection itself, so that lookups, lengths and order need no overlay. The
 first write to a place records what was there. That record gives the net changes, and undoes the writes.
+In a command that another has called, each write also tells the `Savepoint` how to reverse it.
 
 A query has no writes to follow, so it iterates whole leaves. Only a query shares decoded values with other
 readers: a command could force a change on a frozen record, and then fail.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain
 from operator import itemgetter
+from threading import get_ident
 from typing import Any, Final, NoReturn
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.cells import is_own_cell, is_same_cell
 from mosaik.machines.machine.rows.collection import Cell, Collection, Columns, Row, split_key
 from mosaik.machines.machine.rows.store import DELETE, PUT, Change
-from mosaik.machines.machine.views.access import UNSAVED, Access, changed_by_query
+from mosaik.machines.machine.views.access import (
+    UNSAVED,
+    Access,
+    changed_by_query,
+    written_by_thread,
+)
 from mosaik.machines.protocol.calls import preview
 from mosaik.machines.values.keys import END
 from mosaik.machines.values.stream import unpack
@@ -52,6 +60,7 @@ class Elements:
     __slots__ = (
         "_before",
         "_objects",
+        "_reversals",
         "_writes",
         "access",
         "empty",
@@ -71,7 +80,7 @@ class Elements:
         self.rows = rows
         self.origin = origin
         self.is_writable = not access.is_query
-        self.resizes = self._writes = 0
+        self.resizes = self._writes = self._reversals = 0
         self._objects: dict[Any, Any] = {}
         self._before: dict[Any, Row | None] = {}
 
@@ -90,9 +99,14 @@ class Elements:
     def value(self, place: Any, cell: Cell) -> Any:
         if type(cell) is not bytes:
             return cell
+        access = self.access
         if (value := self._objects.get(place)) is None:
-            access = self.access
-            value = self._objects[place] = access.decode(cell, self.where, access.is_query)
+            # Two threads that read a row at once must get the same object.
+            value = self._objects.setdefault(
+                place, access.decode(cell, self.where, access.is_query)
+            )
+        if access.savepoint is not None:
+            access.savepoint.watch(value)
         return value
 
     def get(self, place: Any) -> Any:
@@ -129,22 +143,54 @@ class Elements:
         old = self.rows.delete(place) if row is None else self.rows.put(place, *row)
         if self.origin is not None:
             self._before.setdefault(place, old)
+        if (savepoint := self.access.savepoint) is not None:
+            value = self._objects.get(place)
+            savepoint.steps.append(partial(self._reverse_write, place, old, value, self.resizes))
         if old is None or row is None:
             self.resizes += 1
+
+    def _reverse_write(self, place: Any, row: Row | None, value: Any, resizes: int) -> None:
+        self._store(place, row)
+        if value is None:
+            self._objects.pop(place, None)
+        else:
+            self._objects[place] = value
+        self.resizes = resizes
+        self._reversals += 1
+
+    def _store(self, place: Any, row: Row | None) -> Row | None:
+        return self.rows.delete(place) if row is None else self.rows.put(place, *row)
 
     def _begin_write(self) -> None:
         self.access.check()
         if not self.is_writable:
             raise changed_by_query(f"modified {self.where}")
+        if get_ident() != self.access.thread:
+            self.access.failure = written_by_thread(f"modified {self.where}")
+            raise self.access.failure
         self._writes += 1
 
     def clear(self) -> None:
         self._begin_write()
+        if (savepoint := self.access.savepoint) is not None:
+            savepoint.steps.append(self._reversal_of_clear())
         self.resizes += bool(self.rows.count)
         self._undo()
         self._objects.clear()
         self.rows = Collection(is_indexed=self.rows.is_indexed)
         self.origin = None
+
+    def _reversal_of_clear(self) -> Callable[[], None]:
+        rows, origin, objects, resizes = self.rows, self.origin, self._objects.copy(), self.resizes
+        written = {place: rows.get(place) for place in self._before}
+
+        def reverse() -> None:
+            self.rows, self.origin, self._objects, self.resizes = rows, origin, objects, resizes
+            for place, row in written.items():
+                self._before[place] = self._store(place, row)
+            self._reversals += 1
+
+        return reverse
 
     def make_private(self) -> None:
         """Continue on a fork, so that a query's writes reach no other reader."""
@@ -206,7 +252,7 @@ class Elements:
         while not on_resize or self.resizes == resizes:
             if (columns := next(self.rows.scan(*bounds, reverse=reverse), None)) is None:
                 return
-            resizes, writes = self.resizes, self._writes
+            resizes, writes, reversals = self.resizes, self._writes, self._reversals
             place: Any = None
             for place, key, scanned in zip(*columns, strict=False):
                 self.access.check()
@@ -216,7 +262,7 @@ class Elements:
                     cell = scanned if self._writes == writes else self.row(place)[1]
                     value = self.value(place, cell)
                     yield value if what == VALUES else (self.key(key), value)
-                if self.resizes != resizes:
+                if self.resizes != resizes or self._reversals != reversals:
                     break
             if reverse:
                 bounds[1] = place
@@ -263,11 +309,7 @@ class Elements:
 
     def _undo(self) -> None:
         while self._before:
-            place, row = self._before.popitem()
-            if row is None:
-                self.rows.delete(place)
-            else:
-                self.rows.put(place, *row)
+            self._store(*self._before.popitem())
 
     def close(self) -> None:
         """Undo all writes, and refuse any further use."""

@@ -199,7 +199,8 @@ def test_scan_ends_when_the_time_is_up() -> None:
 
 def test_joined_instance_shows_copies_of_applied_rows_even_during_a_command() -> None:
     replicas = filled()
-    replicas.machine.a.clear()
+    with pytest.raises(ConfigError, match="only a command can modify"):
+        replicas.machine.a.clear()
     with pytest.raises(ConfigError, match="only a command can assign"):
         replicas.machine.a = {}
     with ThreadPoolExecutor() as pool:

@@ -1,0 +1,55 @@
+"""`InnerCall`: a command that another command or a hook calls."""
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from mosaik.errors import CodecError, Rejected
+from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.machines.machine.views.savepoint import Savepoint
+from mosaik.machines.machine.views.view import ContainerView
+from mosaik.machines.protocol.calls import text_of
+from mosaik.machines.values.copying import detach
+
+
+class InnerCall:
+    """A context that takes back what the command `where` did, if it raises.
+
+    If that cannot be exact, the exception is still passed on, and the transaction can only end with it.
+    """
+
+    def __init__(self, transaction: Transaction, where: str, arguments: Iterable[Any]) -> None:
+        self._transaction: Final = transaction
+        self._where: Final = where
+        self._enclosing: Final = transaction.access.savepoint
+        self._event_count: Final = len(transaction.events)
+        self._savepoint: Final = Savepoint(transaction.access.check, ContainerView)
+        for each in arguments:
+            self._savepoint.watch(each)
+
+    def __enter__(self) -> None:
+        self._transaction.access.savepoint = self._savepoint
+
+    def __exit__(self, _cls: object, error: BaseException | None, _traceback: object) -> None:
+        access = self._transaction.access
+        access.savepoint = self._enclosing
+        if error is None:
+            if self._enclosing is not None:
+                self._enclosing.steps.extend(self._savepoint.steps)
+            return
+        try:
+            self._undo(error)
+        except Exception as problem:  # noqa: BLE001 - it must not replace the command's own error
+            access.failure = access.failure or CodecError(
+                f"the error of {self._where} was caught, but that command cannot be undone: "
+                f"{text_of(problem)}"
+            )
+            access.failure.__cause__ = access.failure.__cause__ or error
+
+    def _undo(self, error: BaseException) -> None:
+        if isinstance(error, Rejected):
+            # It keeps the values with which it was raised, as it does for a client.
+            copy = detach(error)
+            error.args = copy.args
+            vars(error).update(vars(copy))
+        del self._transaction.events[self._event_count :]
+        self._savepoint.undo()

@@ -1,0 +1,64 @@
+"""`Outside`: the code that uses a joined machine while no transaction runs on its thread.
+
+Theory of operation
+-------------------
+Such code reads copies of the applied state, whose containers refuse writes. That is not enough for a thread
+pool to which a command or hook has handed its work. The pool may swallow the refusal, and an assignment to
+the field of a record cannot be refused at all. So the run that is in progress fails if another thread is
+refused meanwhile, or modifies a copy that it has taken meanwhile.
+
+Nothing tells a pool from an unrelated thread, so mere reading never fails a run. The thread of the event loop
+is known to be unrelated to a hook, and fails none.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from threading import get_ident
+from typing import Any, Final
+
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.views.access import Access, written_by_thread
+from mosaik.machines.values.object_state import ObjectState, states_within
+from mosaik.machines.values.read_only import read_only_copy
+
+
+class Outside:
+    """Serves and refuses that code. Create it on the event loop.
+
+    Attributes:
+        running: The access of the command or hook that is in progress on any thread.
+    """
+
+    def __init__(self) -> None:
+        self.running: Access | None = None
+        self._loop_thread: Final = get_ident()
+
+    def _run_at_risk(self) -> Access | None:
+        return None if get_ident() == self._loop_thread else self.running
+
+    def refusal(self, error: ConfigError) -> ConfigError:
+        """Return the error, and fail the run that may have handed its work to this thread."""
+        if (access := self._run_at_risk()) is not None:
+            access.failure = written_by_thread(f"was refused ({error})")
+        return error
+
+    def write_refusal(self, where: str, verb: str) -> ConfigError:
+        return self.refusal(
+            ConfigError(
+                f"{where} is replicated, so only a command can {verb} it, on its own thread. Build "
+                "one on the class, not on the instance, and pass it to execute(). For a value of "
+                "your own, take a copy.deepcopy()"
+            )
+        )
+
+    def read(self, where: str, peek: Callable[[Callable[[Any], Any]], Any]) -> Any:
+        """Return a read-only copy of an attribute. `peek` applies a function to its value."""
+        access = self._run_at_risk()
+        # One copy per attribute and run bounds the memory.
+        if access is not None and where in access.lent:
+            return access.lent[where][0]
+        copy = peek(partial(read_only_copy, refusal=partial(self.write_refusal, where, "modify")))
+        if access is None:
+            return copy
+        states: list[ObjectState] = [*states_within(copy, {}, None)]
+        return access.lent.setdefault(where, (copy, states))[0]

@@ -1,0 +1,48 @@
+"""`Savepoint`: what takes back a command that another command has called.
+
+Theory of operation
+-------------------
+A savepoint is a list of steps, which `undo` runs from the last to the first. Whatever writes a row, binds an
+attribute or stages a timer adds the step that reverses it.
+
+Objects are modified in place, without notice. So the savepoint remembers the parts of each object at the
+moment at which the command can first reach it: as an argument, or through an attribute or a row. Undoing
+puts those parts back into the same object, so every alias of the calling command stays valid. The cost
+follows what the inner command touches, and not what its caller has touched before.
+
+If the command returns, its steps join those of the enclosing savepoint, or are dropped if there is none.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from mosaik.machines.values.object_state import states_within
+
+
+class Savepoint:
+    """The changes of one inner call. Instances of `views` add their own steps."""
+
+    __slots__ = ("_check", "_seen", "_views", "steps")
+
+    def __init__(self, check: Callable[[], None], views: type) -> None:
+        self.steps: Final[list[Callable[[], None]]] = []
+        self._check: Final = check
+        self._views: Final = views
+        self._seen: Final[dict[int, Any]] = {}
+
+    def watch(self, value: Any) -> None:
+        """Remember the objects in a value that the command is about to get."""
+        for state in states_within(value, self._seen, self._views):
+            self._check()
+            self.steps.append(state.restore)
+
+    def undo(self) -> None:
+        """Run all steps. If any cannot restore its object, raise the first such error at the end."""
+        problem: Exception | None = None
+        while self.steps:
+            try:
+                self.steps.pop()()
+            except Exception as error:  # noqa: BLE001 - the encoder of a registered type may raise anything
+                problem = problem or error
+        if problem is not None:
+            raise problem
