@@ -2,9 +2,9 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import repeat
+from itertools import chain, repeat
 from operator import is_
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from mosaik.machines.values.shapes import (
     ATOMS,
@@ -14,6 +14,10 @@ from mosaik.machines.values.shapes import (
     UnsupportedValue,
     shape_of,
 )
+
+#: From this many records in a container on, they are remembered together.
+_MANY: Final = 3
+_values: Final = dict[str, Any].values
 
 
 class ObjectState(NamedTuple):
@@ -53,10 +57,33 @@ class ObjectState(NamedTuple):
             self.shape.refill(self.value, self.names, self.parts)
 
 
-def states_within(value: Any, seen: dict[int, Any], skip: type | None) -> Iterator[ObjectState]:
-    """Yield the state of each object in a value that can change, and add it to `seen` by its `id`.
+class RecordStates(NamedTuple):
+    """The parts that records of one class had. They are cheaper to take than an `ObjectState` each."""
 
-    It enters neither the objects that were seen before, nor the instances of `skip`.
+    values: Sequence[Any]
+    shape: Shape
+    parts: list[dict[str, Any]]
+
+    def _each(self) -> Iterator[ObjectState]:
+        for value, parts in zip(self.values, self.parts, strict=True):
+            yield ObjectState(value, self.shape, tuple(parts), tuple(parts.values()))
+
+    def has_changed(self) -> bool:
+        return any(each.has_changed() for each in self._each())
+
+    def restore(self) -> None:
+        for each in self._each():
+            each.restore()
+
+
+State = ObjectState | RecordStates
+
+
+def states_within(value: Any, seen: dict[int, Any], skip: type | None) -> Iterator[State]:
+    """Yield the state of each object in a value that can change.
+
+    It enters neither the objects in `seen`, which it extends by `id`, nor the instances of `skip`. A record
+    may still be yielded again by a later call, so restore the states from the last to the first.
     """
     pending = [value]
     while pending:
@@ -78,8 +105,26 @@ def states_within(value: Any, seen: dict[int, Any], skip: type | None) -> Iterat
         # A frozen object is included, because `object.__setattr__` changes it all the same.
         if shape.is_mutable or shape.is_object or shape.may_change:
             yield ObjectState(each, shape, names, parts)
-        if not ATOMS.issuperset(map(type, parts)):
-            pending += parts[:-1] if shape.cls is defaultdict else parts
+        inner = _without_atoms(parts[:-1] if shape.cls is defaultdict else parts)
+        if (records := _as_records(inner)) is not None:
+            yield records
+            inner = _without_atoms([*chain.from_iterable(map(_values, records.parts))])
+        pending += inner
+
+
+def _without_atoms(parts: Sequence[Any]) -> Sequence[Any]:
+    classes = set[type](map(type, parts))
+    if classes <= ATOMS:
+        return ()
+    return parts if classes.isdisjoint(ATOMS) else [it for it in parts if type(it) not in ATOMS]
+
+
+def _as_records(values: Sequence[Any]) -> RecordStates | None:
+    if len(values) < _MANY or len(classes := set[Any](map(type, values))) > 1:
+        return None
+    if (shape := shape_of(classes.pop())) is None or (parts := shape.split_records(values)) is None:
+        return None
+    return RecordStates(values, shape, parts)
 
 
 def _is_same_part(name: str, one: Any, other: Any) -> bool:

@@ -20,6 +20,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache, partial
 from inspect import getattr_static, signature
+from itertools import chain, repeat
 from typing import Any, Final, Generic
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -78,6 +79,10 @@ class Shape:
     def split(self, value: Any) -> Split:
         """Return the parts of a value, in a sequence that later changes to the value do not affect."""
         return (), tuple(value)
+
+    def split_records(self, values: Sequence[Any]) -> list[dict[str, Any]] | None:
+        """Return the parts of many values by name, or None if that is no faster than `split`."""
+        return None
 
     def new(self) -> Any:
         """Return an empty mutable value. Its parts may refer to it, so it must exist before them."""
@@ -277,6 +282,16 @@ class _Object(Shape):
             if FIELDS_SET in state:  # This set is mutable even in a frozen model.
                 state[FIELDS_SET] = tuple(sorted(state[FIELDS_SET]))
         return tuple(state), tuple(state.values())
+
+    def split_records(self, values: Sequence[Any]) -> list[dict[str, Any]] | None:
+        if self._has_dict:
+            states: list[Any] = [] if self._slots else [each.__dict__.copy() for each in values]
+            return states if states and self._derived.isdisjoint(chain(*states)) else None
+        try:
+            columns = [[*map(slot.__get__, values)] for slot in self._slots.values()]
+        except AttributeError:
+            return None
+        return [*map(dict, map(zip, repeat(self._slots), zip(*columns, strict=True)))] or None
 
     def new(self) -> Any:
         value = object.__new__(self.cls)

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.views.access import Access, written_by_thread
-from mosaik.machines.values.object_state import ObjectState, states_within
+from mosaik.machines.values.object_state import states_within
 from mosaik.machines.values.read_only import read_only_copy
 
 
@@ -60,5 +60,5 @@ class Outside:
         copy = peek(partial(read_only_copy, refusal=partial(self.write_refusal, where, "modify")))
         if access is None:
             return copy
-        states: list[ObjectState] = [*states_within(copy, {}, None)]
+        states = [*states_within(copy, {}, None)]
         return access.lent.setdefault(where, (copy, states))[0]

@@ -200,7 +200,7 @@ class Transaction:
             self._copied[name] = value, value.copy()
 
     def _reversal_of_set(self, name: str) -> Callable[[], None]:
-        tables: tuple[dict[str, Any], ...] = self._values, self._loaded, self._copied
+        tables: list[dict[str, Any]] = [self._values, self._loaded, self._copied]
         entries = [{name: table[name]} if name in table else {} for table in tables]
 
         def reverse() -> None:

@@ -15,7 +15,7 @@ from mosaik.machines.machine.cells import (
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.views.savepoint import Savepoint
-from mosaik.machines.values.object_state import ObjectState
+from mosaik.machines.values.object_state import State
 
 #: The cell of a new value until the command ends. No encoded value is empty.
 UNSAVED: Final = b""
@@ -57,7 +57,7 @@ class Access:
         self.thread = get_ident()
         self.savepoint: Savepoint | None = None
         self.failure: Exception | None = None
-        self.lent: dict[str, tuple[Any, list[ObjectState]]] = {}
+        self.lent: dict[str, tuple[Any, list[State]]] = {}
         #: What describes the row of each object with identity, by the object's `id`.
         self._owners: dict[int, tuple[Callable[[Any], str], Any]] = {}
 

@@ -17,7 +17,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.savepoint import Savepoint
 from mosaik.testing import MachineHarness
-from tests.machines.machine.evaluation.replicas import Replicas
+from tests.machines.machine.evaluation.replicas import Replicas, Scripted
 from tests.machines.machine.programs.steps import Gauge
 from tests.planting import skips, wraps
 
@@ -85,13 +85,17 @@ def attempt(machine: Nested, value: Any, statement: str) -> None:
         (Slotted(), "del it.number"),
         (Packed(), "it.number = 2"),
         (Checked(), "it.number = 2"),
+        ([Plain(), Plain(), Plain()], "it[1].number = 2; it.pop().extra = 3"),
+        ({key: Slotted() for key in "abc"}, "del it['a'].number; it['b'].number = 2"),
+        ([Packed(), Packed(), Packed()], "it[1].number = 2"),
+        ([Checked(), Checked(), Checked()], "it[1].number = 2"),
         (([1], {2}), "it[0].clear(); it[1].add(3)"),
         (bytearray(b"a"), "it += b'b'"),
-        (deque([1, 2], maxlen=2), "it.append(3)"),
-        (OrderedDict(a=1, b=2), "it.move_to_end('a')"),
+        (deque[int]([1, 2], maxlen=2), "it.append(3)"),
+        (OrderedDict[str, int](a=1, b=2), "it.move_to_end('a')"),
         (defaultdict[int, int](int), "it[1]; it.default_factory = None"),
-        (Counter("aab"), "it.subtract('abc')"),
-        (Table({1: [2]}), "it[1].append(3); it[0] = []"),
+        (Counter(["a", "a", "b"]), "it.subtract('abc')"),
+        (Table[int, list[int]]({1: [2]}), "it[1].append(3); it[0] = []"),
     ],
 )
 def test_argument_of_a_rejected_inner_call_is_restored_in_place(value: Any, statement: str) -> None:
@@ -151,7 +155,7 @@ def test_loop_over_many_leaves_continues_after_an_inner_call_that_emptied_them()
 def test_inner_call_remembers_only_what_it_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
 
-    def measured(watch: Callable[[Savepoint, Any], None]) -> Callable[[Savepoint, Any], None]:
+    def measured(watch: Callable[..., None]) -> Callable[..., None]:
         def measure(savepoint: Savepoint, value: Any) -> None:
             watch(savepoint, value)
             sizes.append(len(savepoint.steps))
@@ -169,7 +173,7 @@ def test_inner_call_remembers_only_what_it_reads(monkeypatch: pytest.MonkeyPatch
 
 def test_command_that_a_migration_calls_is_undone() -> None:
     replicas = Replicas(a=(list[int], []))
-    type(replicas.machine).bodies["write"] = "self.a.append(1); 1 / 0"
+    Scripted.bodies["write"] = "self.a.append(1); 1 / 0"
 
     def migrate(machine: Any) -> None:
         with suppress(ZeroDivisionError):

@@ -19,7 +19,7 @@ from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
-from tests.machines.machine.evaluation.replicas import Replicas
+from tests.machines.machine.evaluation.replicas import Replicas, Scripted
 from tests.machines.machine.programs.steps import Account, Gauge, Ledger, on_thread
 from tests.planting import Change, edits, returns, skips
 
@@ -132,9 +132,12 @@ def test_rule_for_threads_holds_and_fails_with_planted_bug(
 def test_pool_may_modify_the_records_that_the_command_gives_it() -> None:
     replicas = filled()
 
+    def note(account: Account) -> None:
+        account.notes.append(1)
+
     def body(machine: Any) -> None:
         with ThreadPoolExecutor(2) as pool:
-            pool.map(lambda it: it.notes.append(1), machine.a.values())
+            pool.map(note, machine.a.values())
 
     replicas.changes(body)
     assert replicas.machine.a[1].notes == [1]
@@ -145,7 +148,7 @@ def test_copy_of_the_machine_in_a_command_has_its_timers_and_can_run_commands() 
 
     def body(machine: Any) -> None:
         machine.a[2] = Account()
-        machine.schedule(type(machine).write(), after=1, key="new")
+        machine.schedule(Scripted.write(), after=1, key="new")
         for other in copy.copy(machine), copy.deepcopy(machine):
             restored = type(machine)()
             restored.restore(other.snapshot())
