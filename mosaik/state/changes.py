@@ -17,6 +17,8 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
 from mosaik.machines.protocol.calls import name_of
+from mosaik.primitives.encoding.text_classes import MASK, SECRET
+from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
 from mosaik.state.attributes import Attributes
@@ -33,7 +35,7 @@ class RowChange(msgspec.Struct, frozen=True):
         time: The entry's log time.
         caller: The name of the caller's credential. None for a timer or a holder of the group key.
         command: The command's name, or "@migration" for `migrate` and `on_new_cluster`.
-        arguments: Its arguments by name, in the plain types of MessagePack.
+        arguments: Its arguments by name, in the plain types of MessagePack. Secrets are masked.
         timer: The key of the timer that ran the command, if one did.
         attribute: The attribute's name.
         key: The row's key. For a deque, it is the element's position at that time.
@@ -150,7 +152,7 @@ def _decode_call(encoded: bytes) -> tuple[str, dict[str, Any]]:
     arguments: dict[str, Any] = {}
     for name, raw in msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw]).items():
         try:
-            arguments[name] = msgspec.msgpack.decode(raw)
+            arguments[name] = for_display(msgspec.msgpack.decode(raw))
         except (msgspec.DecodeError, TypeError):  # Without its class, a record cannot be a key.
-            arguments[name] = bytes(raw)
+            arguments[name] = MASK if SECRET.encode() in bytes(raw) else bytes(raw)
     return arguments.pop(NAME_FIELD), arguments

@@ -3,12 +3,13 @@
 import json
 from collections import deque
 from collections.abc import Callable
-from datetime import date, time
+from datetime import date, datetime, time
 from enum import Enum
 from math import isfinite
 from typing import Any, Final
 
 from mosaik.machines.machine.declarations.methods import NAME_FIELD
+from mosaik.primitives.encoding.clocks import show_clock
 from mosaik.state.values import EnumMember, NoValue, Record
 
 _MAX_DEPTH: Final = 100
@@ -51,7 +52,9 @@ def _scalar(value: object) -> Any:
         return value
     if isinstance(value, bytes | bytearray):
         return f"0x{value.hex()}"
-    return value.isoformat() if isinstance(value, date | time) else str(value)
+    if isinstance(value, datetime | time):
+        return show_clock(value)
+    return value.isoformat() if isinstance(value, date) else str(value)
 
 
 def value_text(value: Any) -> str:

@@ -8,7 +8,8 @@ from enum import Enum
 from typing import Any, Final
 
 from mosaik.machines.values.classes import Classes, Header, Layout
-from mosaik.machines.values.shapes import FIELDS_SET, STANDARD, Names, Shape
+from mosaik.machines.values.shapes import FIELDS_SET, STANDARD, TEXT, Names, Shape
+from mosaik.primitives.encoding.text_classes import MASK, SECRET, SECRET_CLASSES
 from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
 
 #: These containers sort their keys, which a stand-in does not support.
@@ -59,6 +60,22 @@ class NoValue(Enum):
     DEFAULT = "default"
 
 
+class _Masked(str):
+    """Takes the place of a secret. As keys, two of them stay apart."""
+
+    __slots__ = ()
+
+    def __hash__(self) -> int:
+        return id(self)
+
+
+class _FrozenDict(dict[Any, Any]):
+    """Takes the place of a `frozendict`, which the reader's Python may lack."""
+
+    def __hash__(self) -> int:  # type: ignore[override]
+        return hash(frozenset(self.items()))
+
+
 class _StandIn(Shape):
     """A class of the application. `cls` is its name, and `recorded` has its parts in the `RowSchema`."""
 
@@ -70,6 +87,12 @@ class _StandIn(Shape):
         return Record(self.cls, {})
 
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        if names == (TEXT,):
+            return parts[0]
+        if names == (SECRET,):
+            return _Masked(MASK)
+        if self.cls == "frozendict" and not names and len(parts) % 2 == 0:
+            return _FrozenDict(STANDARD["dict"].build({}, names, parts))
         if len(names) == 1 and self._is_member(names[0], parts[0]):
             return EnumMember(self.cls, names[0], parts[0])
         if self.cls == "TzInfo" and not names:  # pydantic gives a parsed time this kind of zone.
@@ -95,6 +118,11 @@ class StandIns(Classes):
     def __init__(self, record: MachineRecord) -> None:
         super().__init__((), across_versions=True)
         self._types = dict(record.types)
+
+    def may_hold_secret(self, payload: bytes) -> bool:
+        """Return True if an entry must not be shown as raw bytes. Its rows name a class only by a hash."""
+        is_in_state = any(f"{ROW_SCHEMA}:{name}" in self._types for name in SECRET_CLASSES)
+        return is_in_state or SECRET.encode() in payload
 
     def is_current(self, encoded: bytes) -> bool:
         return True  # Nothing is written back.

@@ -5,12 +5,16 @@ from collections import UserList, deque
 from collections.abc import Mapping, Set
 from copy import copy
 from dataclasses import fields
+from datetime import datetime, time
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import msgspec
 
+from mosaik.primitives.encoding.clocks import show_clock
 from mosaik.primitives.encoding.codec import to_plain
 from mosaik.primitives.encoding.records import is_attrs_class, is_model, is_object_class
+from mosaik.primitives.encoding.text_classes import MASK, is_secret, is_text_class
 from mosaik.primitives.ids import Digest
 
 
@@ -27,8 +31,12 @@ def format_value(value: object, *, indent: int | None = None) -> str:
 def _simplify(value: Any) -> Any:
     """Replace what msgspec does not support, and attrs objects, whose private fields it would drop."""
     cls: Any = value.__class__
+    if is_text_class(cls):
+        return MASK if is_secret(cls) else str(value)
+    if isinstance(getattr(value, "tzinfo", None), ZoneInfo) and issubclass(cls, datetime | time):
+        return show_clock(value)
     if issubclass(cls, Mapping) or is_model(cls):
-        return {key: _simplify(item) for key, item in dict(value).items()}
+        return {_simplify_key(key): _simplify(item) for key, item in dict(value).items()}
     if issubclass(cls, list | tuple | Set | deque | UserList):
         return list(map(_simplify, value))
     if issubclass(cls, msgspec.Struct):  # It keeps its tag and its renamed fields.
@@ -40,6 +48,10 @@ def _simplify(value: Any) -> Any:
         held = {each.name: getattr(value, each.name, msgspec.UNSET) for each in declared}
         return {name: _simplify(item) for name, item in held.items() if item is not msgspec.UNSET}
     return value
+
+
+def _simplify_key(key: Any) -> Any:
+    return _simplify(key) if is_text_class(key.__class__) else key
 
 
 def _convert(value: Any) -> Any:

@@ -29,6 +29,8 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandSt
 from mosaik.machines.protocol.calls import preview, text_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.stream import Reader, unpack
+from mosaik.primitives.encoding.text_classes import MASK
+from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
 from mosaik.primitives.machine_record import machine_record_of
@@ -70,8 +72,8 @@ def dump(
     Payloads are decoded from MessagePack where possible, and otherwise shown in hex. Long ones are
     shortened, except with --json, where each line is a JSON object. The command of a Machine is shown
     with its outcome, and its rows before (-) and after (+). If the log is pruned, an entry that the snapshot
-    covers only names the changed attributes. The output contains the application's data, so it may be
-    sensitive.
+    covers only names the changed attributes. Secrets are masked, but the output contains the application's
+    other data, so it may be sensitive.
 
     Exits with status 1 if an entry is corrupt.
     """
@@ -135,7 +137,9 @@ def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
         if (record := machine_record_of(item)) is not None:
             return {**fields, "payload": {"version": record.version, "schema": dict(record.schema)}}
         if item.kind is EntryKind.MIGRATION:
-            return {**fields, "hex": item.payload.hex()}
+            return (
+                fields  # Its rows may hold secrets. The entry that completes it shows them decoded.
+            )
         if (header := item.session) is not None:
             fields["session"] = {
                 **header._asdict(),
@@ -147,7 +151,12 @@ def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
             fields["outcome"] = outcome
         return {**fields, "payload": decode_payload(item.payload)}
     except ValueError:
-        return {**fields, "hex": item.payload.hex()}
+        return {**fields, "hex": _hex(item, classes)}
+
+
+def _hex(entry: Entry[Any], classes: StandIns, count: int | None = None) -> str:
+    """Return the first bytes of a payload in hexadecimal, unless a secret may be among them."""
+    return MASK if classes.may_hold_secret(entry.payload) else entry.payload[:count].hex()
 
 
 def format_entry(item: Item, classes: StandIns) -> str:
@@ -185,7 +194,7 @@ def format_payload(entry: Entry[Any], limit: int, classes: StandIns = UNRECORDED
             text = str(header)
     except (ValueError, CodecError):
         # Two digits per byte, and just enough to exceed the limit.
-        text = payload[: limit // 2 + 1].hex()
+        text = _hex(entry, classes, limit // 2 + 1)
     if len(text) > limit:
         return f"{text[:limit]}... ({len(payload):,} bytes)"
     return text
@@ -194,7 +203,7 @@ def format_payload(entry: Entry[Any], limit: int, classes: StandIns = UNRECORDED
 def decode_payload(payload: bytes) -> Any:
     """Decode a MessagePack command into JSON types, skipping any session header.
 
-    Byte strings become hex with a ``0x`` prefix.
+    Byte strings become hex with a ``0x`` prefix, and secrets are masked.
 
     Raises:
         ValueError: The payload is not MessagePack, or has no JSON equivalent.
@@ -204,7 +213,7 @@ def decode_payload(payload: bytes) -> Any:
         return None
     try:
         value = msgspec.to_builtins(
-            msgspec.msgpack.decode(command), str_keys=True, builtin_types=(bytes,)
+            for_display(msgspec.msgpack.decode(command)), str_keys=True, builtin_types=(bytes,)
         )
         # The round trip rejects what JSON cannot represent, such as infinity.
         return json.loads(json.dumps(value, default=_bytes_to_hex, allow_nan=False))

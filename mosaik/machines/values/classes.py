@@ -40,6 +40,7 @@ from mosaik.primitives.encoding.annotations import (
     variables_of,
 )
 from mosaik.primitives.encoding.records import (
+    FROZEN_DICTS,
     NEVER,
     RecordField,
     fields_of,
@@ -47,10 +48,11 @@ from mosaik.primitives.encoding.records import (
     is_record,
     retired_of,
 )
+from mosaik.primitives.encoding.text_classes import text_classes_of
 from mosaik.primitives.encoding.wire_type import validated_class
 
 _STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
-_CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset)
+_CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset, *FROZEN_DICTS)
 #: In `Classes.omitted`, drops a field whatever its value is.
 ANY_VALUE: Final = object()
 #: The most layouts that one `Classes` remembers. Each takes about as many bytes as its names.
@@ -63,7 +65,8 @@ def _classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, An
         cls = get_origin(part) or part
         is_indirect = is_union(part) or cls is Annotated or unaliased(part) is not part
         if isinstance(cls, type) and not is_indirect:
-            yield path, part, validated_class(cls) or cls
+            classes = text_classes_of(cls) or (validated_class(cls) or cls,)
+            yield from ((path, part, each) for each in classes)
         elif cls is Literal:
             yield from ((path, part, it.__class__) for it in get_args(part) if isinstance(it, Enum))
 

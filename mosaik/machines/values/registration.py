@@ -6,7 +6,9 @@ from typing import Any, TypeVar, cast
 
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.values.shapes import ATOMS, STANDARD, shape_of
+from mosaik.primitives.encoding.records import FROZEN_DICTS
 from mosaik.primitives.encoding.registered import CONVERTERS, Converter
+from mosaik.primitives.encoding.text_classes import is_text_class
 
 T = TypeVar("T")
 
@@ -34,7 +36,9 @@ def register_type(
         raise ConfigError(
             f"register_type takes a class that derives from no standard value or container, not {cls!r}"
         )
-    if cls not in CONVERTERS and shape_of(cast("Any", cls)) is not None:
+    # Applications had to register these with mosaik 0.10, and their rows hold those bytes.
+    was_unsupported = is_text_class(cls) or cls in FROZEN_DICTS
+    if cls not in CONVERTERS and not was_unsupported and shape_of(cast("Any", cls)) is not None:
         raise ConfigError(f"{cls.__name__} is supported already; do not register it")
 
     def encode_checked(value: T) -> bytes:

@@ -14,6 +14,7 @@ import sys
 import types
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -32,6 +33,7 @@ from mosaik.machines.values.sets import StableFrozenSet, StableSet
 from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.records import (
     CACHED_HASH,
+    FROZEN_DICTS,
     caches_hash,
     is_attrs_class,
     is_frozen,
@@ -39,6 +41,13 @@ from mosaik.primitives.encoding.records import (
     is_object_class,
 )
 from mosaik.primitives.encoding.registered import CONVERTERS
+from mosaik.primitives.encoding.text_classes import (
+    SECRET,
+    from_text,
+    is_secret,
+    is_text_class,
+    to_text,
+)
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
 
@@ -51,6 +60,8 @@ Split = tuple[Names, Sequence[Any]]
 #: The flag of a class that is written in C.
 _IMMUTABLE_TYPE: Final = 1 << 8
 FIELDS_SET: Final = "__pydantic_fields_set__"
+#: The name of the one part of a path, an address or a URL. That of a secret is `SECRET`.
+TEXT: Final = "@text"
 #: Attributes that a library derives from the class or the fields.
 _DERIVED: Final = ("__orig_class__", "__msgspec_cached_hash__", CACHED_HASH)
 
@@ -148,6 +159,22 @@ class _Registered(_Scalar):
         raise UnsupportedValue(
             f"it modified a {self.cls.__name__} in place, which is a registered type. Raise before "
             "you modify it, or assign a new value instead"
+        )
+
+
+class _Text(_Scalar):
+    """A text class. The name of its part tells a reader without the class how to show it."""
+
+    def __init__(self, cls: Any) -> None:
+        super().__init__(cls, to_text, partial(from_text, cls))
+        self._names = (SECRET if is_secret(cls) else TEXT,)
+
+    def split(self, value: Any) -> Split:
+        with suppress(ValueError):  # A row that cannot be read would fail every later command.
+            if from_text(self.cls, text := to_text(value)) == value:
+                return self._names, (text,)
+        raise UnsupportedValue(
+            f"this {self.cls.__name__} cannot be made from its text; store a str"
         )
 
 
@@ -250,6 +277,13 @@ class _Dict(Shape):
         return "[key]" if at < count else "[value]" if at < 2 * count else ".default_factory"
 
 
+class _FrozenDict(_Dict):
+    is_mutable = False
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        return self.cls(super().build({}, names, parts))
+
+
 class _Object(Shape):
     """An instance whose whole state is in its dict and its slots."""
 
@@ -338,6 +372,13 @@ class _Object(Shape):
 
 
 class _Model(_Object):
+    def __init__(self, cls: Any) -> None:
+        super().__init__(cls)
+        # `__pydantic_extra__: dict[str, T] = Field(init=False)` hides a slot. The value is then in the dict.
+        self._slots = {
+            name: it for name, it in self._slots.items() if getattr_static(cls, name) is it
+        }
+
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
         model = super().build(empty, names, parts)
         # The class may have gained private attributes since the value was saved.
@@ -461,6 +502,12 @@ def shape_of(cls: Any) -> Shape | None:
         return _BY_CLASS[cls]
     if cls in CONVERTERS:
         return _Registered(cls)
+    # These are not standard, so a value needs an annotation that names its class. mosaik 0.10 refuses
+    # that annotation, and so never meets a value that it cannot read.
+    if is_text_class(cls):
+        return _Text(cls)
+    if cls in FROZEN_DICTS:
+        return _FrozenDict(cls)
     if issubclass(cls, Enum):
         return _Member(cls)
     if issubclass(cls, Digest):

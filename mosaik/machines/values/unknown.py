@@ -24,8 +24,10 @@ from mosaik.primitives.encoding.annotations import (
     union_members,
 )
 from mosaik.primitives.encoding.codec import Codec, split_encoded
+from mosaik.primitives.encoding.conversion import enum_values
 from mosaik.primitives.encoding.records import build_model, build_object, is_model, is_record
 from mosaik.primitives.encoding.type_info import Record, is_positional, type_info
+from mosaik.primitives.encoding.wire_type import allows_extra, extended, extra_type
 
 
 @dataclass(frozen=True)
@@ -92,7 +94,7 @@ def mark_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:
 def decode_event(encoded: Any, of: Any) -> Any:
     """Decode the value of an event. Raise `CodecError` unless it has this type or a later form of it."""
     try:
-        return Codec[Any](of, limit=len(encoded)).decode(encoded)
+        return Codec[Any](extended(of), limit=len(encoded)).decode(encoded)
     except CodecError as error:
         try:
             return _decode_newer(encoded, [*map(bare_type, union_members(bare_type(of)))])
@@ -112,7 +114,7 @@ def _decode_newer(encoded: Any, members: list[Any]) -> Any:
             if (is_enum or cls is Literal) and type(value) in map(type, known):
                 return Unknown(cls.__name__ if is_enum else "", value)
         elif is_record(cls):
-            info = type_info(member)
+            info = type_info(extended(member))
             if isinstance(info, Record) and is_positional(info) != is_map:
                 if not isinstance(value := _decode_record(member, info, items), Unknown):
                     return value
@@ -149,4 +151,12 @@ def _decode_record(of: Any, info: Record, items: list[Any]) -> Any:
             values[field.name] = field.fixed_default()
     if issubclass(cls, msgspec.Struct | tuple | dict):
         return class_in(of)(**values)
-    return build_model(cls, values, {*values}) if is_model(cls) else build_object(cls, values)
+    if not is_model(cls):
+        return build_object(cls, values)
+    extra = None
+    if allows_extra(cls):  # An event has them beside the declared fields.
+        of_extra = get_args(extra_type(cls))[1]
+        extra = {key: decode_event(it, of_extra) for key, it in given.items() if key not in values}
+    if cls.model_config.get("use_enum_values"):
+        values = enum_values(values)
+    return build_model(cls, values, {*values}, extra)

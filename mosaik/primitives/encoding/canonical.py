@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import is_attrs_class, is_model
+from mosaik.primitives.encoding.records import DICTS, is_attrs_class, is_model
 from mosaik.primitives.encoding.type_info import type_info, walk
 
 #: Scalar types, which have only one encoding.
@@ -43,22 +43,31 @@ def may_hold_set(of: Any) -> bool:
     )
 
 
-def encode_canonical(value: Any, encode: Callable[[Any], bytes]) -> bytes:
-    """Encode a value with its sets and dicts sorted. `encode` may write them in any order."""
-    return encode(_sorted_copy(value, encode))
+def encode_canonical(
+    value: Any, encode: Callable[[Any], bytes], adapt: Callable[[Any], Any] | None = None
+) -> bytes:
+    """Encode a value with its sets and dicts sorted. `encode` may write them in any order.
+
+    `adapt` returns what to encode for a part that is no plain scalar.
+    """
+    return encode(_sorted_copy(value, encode, adapt))
 
 
-def _sorted_copy(value: Any, encode: Callable[[Any], bytes]) -> Any:
+def _sorted_copy(
+    value: Any, encode: Callable[[Any], bytes], adapt: Callable[[Any], Any] | None
+) -> Any:
     """Return a copy of `value` in which each set and dict is replaced by its sorted encoding."""
     if type(value) in _PLAIN:
         return value
+    if adapt is not None:
+        value = adapt(value)
     items: Any = value
     if isinstance(value, set | frozenset):
-        each = sorted(encode_canonical(item, encode) for item in items)
+        each = sorted(encode_canonical(item, encode, adapt) for item in items)
         return msgspec.Raw(container_header(0x90, 0xDC, len(each)) + b"".join(each))
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         pairs = sorted(
-            (encode_canonical(key, encode), encode_canonical(of, encode))
+            (encode_canonical(key, encode, adapt), encode_canonical(of, encode, adapt))
             for key, of in items.items()
         )
         return msgspec.Raw(
@@ -67,13 +76,15 @@ def _sorted_copy(value: Any, encode: Callable[[Any], bytes]) -> Any:
     if isinstance(value, list | tuple):
         if _PLAIN.issuperset(map(type, items)):
             return items
-        return [_sorted_copy(item, encode) for item in items]
+        return [_sorted_copy(item, encode, adapt) for item in items]
     if is_model(value.__class__):  # in a part of type `Any`
-        return _sorted_copy(dict(value), encode)
+        return _sorted_copy(dict(value), encode, adapt)
     if is_attrs_class(value.__class__):  # msgspec would drop its private fields
         held = {each.name: getattr(value, each.name) for each in value.__attrs_attrs__}
         return {
-            name: _sorted_copy(it, encode) for name, it in held.items() if it is not msgspec.UNSET
+            name: _sorted_copy(it, encode, adapt)
+            for name, it in held.items()
+            if it is not msgspec.UNSET
         }
     names = _fields(value)
     if not names:
@@ -84,7 +95,7 @@ def _sorted_copy(value: Any, encode: Callable[[Any], bytes]) -> Any:
     put = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
     for name in names:
         before = getattr(value, name)
-        after = _sorted_copy(before, encode)
+        after = _sorted_copy(before, encode, adapt)
         if after is not before:
             put(result, name, after)
     return result

@@ -5,11 +5,14 @@ unless a struct forbids them. A node that dropped a field of a command would app
 nodes that know the field.
 """
 
+import re
 import reprlib
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import lru_cache
+from itertools import cycle
 from operator import eq
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -19,6 +22,7 @@ from msgspec import Raw, inspect
 from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.primitives.encoding.annotations import check_since, class_in
 from mosaik.primitives.encoding.canonical import container_header, encode_canonical, has_fixed_order
+from mosaik.primitives.encoding.clocks import find_note, is_changed_by_msgspec
 from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.primitives.encoding.records import is_model, is_record
 from mosaik.primitives.encoding.registered import CONVERTERS
@@ -28,13 +32,21 @@ from mosaik.primitives.encoding.type_info import (
     added_fields,
     cached_by_type,
     children_of,
+    class_of,
+    is_any,
     is_positional,
     members_of,
     parts_leading_to,
     type_info,
     walk,
 )
-from mosaik.primitives.encoding.wire_type import union_member, wire_type
+from mosaik.primitives.encoding.wire_type import (
+    EXTRA_KEY,
+    allows_extra,
+    is_extended,
+    union_member,
+    wire_type,
+)
 from mosaik.primitives.ids import Digest
 
 T = TypeVar("T")
@@ -44,6 +56,9 @@ _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 #: The size of a map's header by its first byte.
 _MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 _ARRAY_HEADERS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
+_find_zone: Final = re.compile(rb"[\dZ]\[").search
+_ANY: Final = inspect.AnyType()
+_find_timestamp: Final = re.compile(rb"[\xd6\xd7\x0c]\xff").search
 
 
 def _drops_fields(part: inspect.Type) -> bool:
@@ -170,7 +185,7 @@ def to_json(value: Any) -> Any:
 
 @lru_cache(maxsize=256)
 def _json_converter(cls: Any) -> Convert | None:
-    return to_wire(type_info(cls)) if is_record(cls) else None
+    return to_wire(inspect.type_info(wire_type(cls, zones=True))) if is_record(cls) else None
 
 
 def _from_json(of: type[object], value: Any) -> Any:
@@ -192,13 +207,37 @@ def decode_json(
     converters, validators and default factories run. Raise `ValueError` if the text is not a value
     of the type, or has a field that the type lacks.
     """
-    wire = wire_type(union_member(of, class_name))
-    value = msgspec.json.decode(encoded, type=wire, dec_hook=_from_json)
+    of = union_member(of, class_name)
+    wire = wire_type(of, zones=bool(find_note(encoded) or _find_zone(encoded)))
     info = inspect.type_info(wire)
+    if any(isinstance(it, Record) and allows_extra(class_of(it)) for it in walk(info)):
+        encoded = msgspec.json.encode(_with_extra_nested(msgspec.json.decode(encoded), info))
+    value = msgspec.json.decode(encoded, type=wire, dec_hook=_from_json)
     if (unknown := UnknownFields(info)).are_possible:
         unknown.check(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
     convert = from_wire(info, construct=construct)
     return convert(value) if convert else value
+
+
+def _with_extra_nested(data: Any, part: inspect.Type) -> Any:
+    """Move the extra fields of each model in JSON data under the key that its stand-in has for them."""
+    cls: Any = data.__class__
+    for member in members_of(part):
+        types = children_of(member)
+        if isinstance(member, Record) and cls is dict and not is_positional(member):
+            tag_field, tag = getattr(member, "tag_field", None), getattr(member, "tag", None)
+            if tag is not None and data.get(tag_field, tag) != tag:
+                continue
+            known = {it.encode_name: it.type for it in member.fields} | {tag_field: member}
+            if allows_extra(class_of(member)) and EXTRA_KEY not in data:
+                extra = {key: data.pop(key) for key in [*data] if key not in known}
+                data[EXTRA_KEY] = extra
+            return {key: _with_extra_nested(it, known.get(key, _ANY)) for key, it in data.items()}
+        if cls is dict and isinstance(member, inspect.DictType | inspect.FrozenDictType):
+            return {key: _with_extra_nested(it, types[1]) for key, it in data.items()}
+        if cls is list and isinstance(member, inspect.CollectionType | inspect.TupleType) and types:
+            return [*map(_with_extra_nested, data, cycle(types))]
+    return data
 
 
 def _chained(first: Convert | None, second: Convert | None) -> Convert:
@@ -215,12 +254,88 @@ class _Analysis(NamedTuple):
     to_wire: Convert | None = None
     to_canonical: Convert | None = None
     trust_equality: bool = True
+    #: Takes the place of `to_wire` where a `datetime` must keep its zone.
+    with_zones: Convert | None = None
+    #: The records of a union that can hold no time, and those that have no part of type `Any`.
+    timeless: frozenset[type] = frozenset()
+    fully_typed: frozenset[type] = frozenset()
+
+
+def _decoder(wire: Any, info: inspect.Type) -> Convert:
+    return _chained(msgspec.msgpack.Decoder(wire, dec_hook=_from_plain).decode, from_wire(info))
+
+
+def _is_time(part: inspect.Type) -> bool:
+    return isinstance(part, inspect.DateTimeType | inspect.TimeType)
+
+
+def _with_zones(of: Any, plain: _Analysis) -> _Analysis:
+    """Extend an analysis so that times keep their zones. Values without one are read as before."""
+    root = type_info(of)
+    with_time, with_any = parts_leading_to(root, _is_time), parts_leading_to(root, is_any)
+    records = {id(it): class_of(it) for it in members_of(root) if isinstance(it, Record)}
+    plain = plain._replace(
+        with_zones=_chained(plain.to_wire, None),
+        timeless=frozenset(records[it] for it in records.keys() - with_time - with_any),
+        fully_typed=frozenset(records[it] for it in records.keys() - with_any),
+    )
+    if not with_time:
+        return plain
+    wire = wire_type(of, zones=True)
+    info = inspect.type_info(wire)
+    decode_plain, decode_zones = plain.decode, _decoder(wire, info)
+    convert, convert_plain = to_wire(info), _chained(plain.to_wire, None)
+    assert convert is not None
+
+    def decode(encoded: Any) -> Any:
+        value = decode_plain(encoded)
+        return value if find_note(encoded) is None else decode_zones(encoded)
+
+    def with_zones(value: Any) -> Any:
+        try:
+            return convert(value)
+        except TypeError:  # msgspec accepts more, such as a dict for a struct.
+            return _require_no_zone(convert_plain(value))
+
+    return plain._replace(decode=decode, with_zones=with_zones)
+
+
+def _zone_encoder(analysis: _Analysis, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Return an encoder that loses no zone, and does no more work for a class that can hold none."""
+    plain: Callable[[Any], bytes] = _chained(analysis.to_wire, encode)
+    with_zones = _chained(analysis.with_zones, None)
+    timeless, fully_typed = analysis.timeless, analysis.fully_typed
+
+    def encode_with_zones(value: Any) -> bytes:
+        if value.__class__ in timeless:
+            return plain(value)
+        encoded = encode(prepared := with_zones(value))
+        if value.__class__ not in fully_typed and b"\xff" in encoded and _find_timestamp(encoded):
+            _require_no_zone(prepared)
+        return encoded
+
+    return encode_with_zones
+
+
+def _require_no_zone(prepared: Any) -> Any:
+    """Refuse a `datetime` that is about to be written as a timestamp, unless it is in UTC."""
+
+    def check(part: Any) -> Any:
+        if isinstance(part, datetime) and part.tzinfo and is_changed_by_msgspec(part):
+            raise TypeError(
+                f"{part} would arrive in UTC, because no annotation says that it is a datetime; "
+                "declare its type instead of Any, or pass value.astimezone(UTC)"
+            )
+        return part
+
+    encode_canonical(prepared, lambda _: b"", check)
+    return prepared
 
 
 @cached_by_type
 def _analyse(of: Any) -> _Analysis:
     wire = wire_type(of)
-    decode: Convert = msgspec.msgpack.Decoder(wire, dec_hook=_from_plain).decode
+    msgspec.msgpack.Decoder(wire)  # Its errors say more than those of `type_info`.
     # msgspec accepts any class here and fails only on the first value, so check the classes now.
     info = inspect.type_info(wire)
     for part in walk(info):
@@ -232,9 +347,10 @@ def _analyse(of: Any) -> _Analysis:
             )
     check_since(of)
     convert = to_wire(info)
-    decode = _chained(decode, from_wire(info))
     trust_equality = not any(map(hides_changes, walk(info)))
-    return _Analysis(decode, convert, convert and to_wire(info, canonical=True), trust_equality)
+    canonical = convert and to_wire(info, canonical=True)
+    plain = _Analysis(_decoder(wire, info), convert, canonical, trust_equality)
+    return _with_zones(of, plain) if is_extended(of) else plain
 
 
 class Codec(Generic[T]):
@@ -250,7 +366,7 @@ class Codec(Generic[T]):
         self.of = of
         self.limit = limit
         try:
-            decode, self._to_wire, self._to_canonical, self.trust_equality = self._analyse()
+            analysis = self._analyse()
         except (TypeError, NameError) as error:
             raise CodecError(f"{of!r} cannot be encoded: {error}") from error
         except RecursionError as error:
@@ -258,10 +374,16 @@ class Codec(Generic[T]):
                 f"{of!r} cannot be encoded: it contains a recursive type alias; let the recursion pass "
                 "through a msgspec.Struct or a dataclass"
             ) from error
+        self._to_wire = analysis.with_zones or analysis.to_wire
+        self._without_zones = analysis.to_wire
+        self._to_canonical = analysis.to_canonical
+        self.trust_equality = analysis.trust_equality
         self._encoder = msgspec.msgpack.Encoder(enc_hook=to_plain)
         self._sorting = msgspec.msgpack.Encoder(enc_hook=to_plain, order="deterministic")
         self._encode: Callable[[Any], bytes] = _chained(self._to_wire, self._encoder.encode)
-        self._decode: Callable[[Any], T] = decode
+        if analysis.with_zones is not None:
+            self._encode = _zone_encoder(analysis, self._encoder.encode)
+        self._decode: Callable[[Any], T] = analysis.decode
         search = UnknownFields(type_info(self.of)) if strict else None
         self._unknown = search if search and search.are_possible else None
         self._later: dict[int, UnknownFields] = {}
@@ -298,14 +420,17 @@ class Codec(Generic[T]):
         self.validate((value,), (encoded,))
         return encoded
 
-    def encode_canonical(self, value: T, *, keep_unset: bool = False) -> bytes:
+    def encode_canonical(
+        self, value: T, *, keep_unset: bool = False, keep_zones: bool = False
+    ) -> bytes:
         """Encode a value so that equal values give equal bytes in every process.
 
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
         sorted by their encoded items. ``keep_unset`` records which fields of a model are unset,
-        although equality ignores that.
+        although equality ignores that. ``keep_zones`` records that too, and the zones of times.
         """
-        if (convert := self._to_wire if keep_unset else self._to_canonical) is not None:
+        convert = self._without_zones if keep_unset else self._to_canonical
+        if (convert := self._to_wire if keep_zones else convert) is not None:
             value = convert(value)
         if self._ordered is None:
             self._ordered = has_fixed_order(self.of)

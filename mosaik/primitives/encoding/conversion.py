@@ -5,6 +5,7 @@ Theory of operation
 On the way out, a class that has a stand-in (see `mosaik.primitives.encoding.wire_type`) becomes a struct,
 and a field with `Since` that has its default becomes ``UNSET``, which msgspec leaves out. On the way in,
 each stand-in becomes its class again. A missing field needs no conversion: it gets its default.
+Likewise, a scalar with a `TextForm` travels as its text, and a tuple in a `Sequence` in its box.
 
 A converter is a tree of closures that is built once per type. It visits only the parts that lead to
 something to convert, never changes its input, and shares all other parts with it.
@@ -14,13 +15,19 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from datetime import datetime
+from enum import Enum
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET, inspect
+from msgspec.msgpack import Ext
 from msgspec.structs import asdict, astuple, force_setattr
 
 from mosaik.primitives.encoding.records import (
+    DICTS,
+    FROZEN_DICTS,
     build_model,
     build_object,
     construct_record,
@@ -30,21 +37,31 @@ from mosaik.primitives.encoding.records import (
     is_object_class,
     is_record,
 )
+from mosaik.primitives.encoding.text_form import TextForm
 from mosaik.primitives.encoding.type_info import (
     Record,
     added_fields,
     children_of,
     class_of,
     has_stand_in,
+    is_json_value,
     is_positional,
     members_of,
     parts_leading_to,
+    text_form_of,
     value_class,
 )
-from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
+from mosaik.primitives.encoding.wire_type import (
+    EXTRA_FIELDS,
+    EXTRA_KEY,
+    UNSET_FIELDS,
+    TupleBox,
+    allows_extra,
+)
 
 Convert = Callable[[Any], Any]
 _ARRAYS: Final = (list, tuple, set, frozenset)
+_JSON_SCALARS: Final = frozenset((type(None), bool, int, float, str))
 
 
 def to_wire(root: inspect.Type, *, canonical: bool = False) -> Convert | None:
@@ -55,7 +72,7 @@ def to_wire(root: inspect.Type, *, canonical: bool = False) -> Convert | None:
     """
     relevant = parts_leading_to(
         root,
-        lambda part: isinstance(part, Record) and bool(added_fields(part) or has_stand_in(part)),
+        lambda part: _is_replaced(part) or (isinstance(part, Record) and bool(added_fields(part))),
     )
     return _ToWire(relevant, canonical=canonical).of(root) if relevant else None
 
@@ -65,13 +82,44 @@ def from_wire(root: inspect.Type, *, construct: bool = False) -> Convert | None:
 
     ``construct`` creates each object through its constructor, as the application would.
     """
-    relevant = parts_leading_to(root, has_stand_in)
+    relevant = parts_leading_to(root, lambda part: _is_replaced(part) or is_json_value(part))
     converter = _Construct if construct else _FromWire
     return converter(relevant).of(root) if relevant else None
 
 
+def _is_replaced(part: inspect.Type) -> bool:
+    return has_stand_in(part) or _is_box(part) or text_form_of(part) is not None
+
+
+def _is_box(part: inspect.Type) -> bool:
+    return isinstance(part, inspect.StructType) and class_of(part) is TupleBox
+
+
 def _same(value: Any) -> Any:
     return value
+
+
+def _require_json(value: Any) -> Any:
+    waiting = [value]
+    while waiting:
+        part = waiting.pop()
+        if part.__class__ is dict and all(type(key) is str for key in part):
+            waiting += part.values()
+        elif part.__class__ is list:
+            waiting += part
+        elif part.__class__ not in _JSON_SCALARS:
+            raise ValueError(f"this {part.__class__.__name__} is not a JSON value")
+    return value
+
+
+def enum_values(value: Any) -> Any:
+    """Replace the members of enums with their values, as ``use_enum_values`` does."""
+    cls: Any = value.__class__
+    if cls in DICTS:
+        return cls({enum_values(key): enum_values(each) for key, each in value.items()})
+    if value.__class__ in _ARRAYS:
+        return cls(map(enum_values, value))
+    return value.value if isinstance(value, Enum) else value
 
 
 class _Converter(ABC):
@@ -89,12 +137,25 @@ class _Converter(ABC):
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         """Return the converter of a record. `inner`, for its fields, is filled in afterwards."""
 
+    @abstractmethod
+    def _texts(self, form: TextForm) -> dict[Any, Convert]:
+        """Return the converters for a text form, by the class of their input."""
+
+    @abstractmethod
+    def _box(self, items: Convert) -> dict[Any, Convert]:
+        """Return the converter for a `TupleBox`, by the class of its input."""
+
     def of(self, part: inspect.Type) -> Convert:
         if id(part) not in self._relevant:
             return _same
-        by_class: dict[Any, Convert] = {}
-        for member in members_of(part):
-            if isinstance(member, Record):
+        if is_json_value(part):
+            return _require_json
+        form = text_form_of(part)
+        by_class = self._texts(form) if form else {}
+        for member in sorted(members_of(part), key=_is_box):  # A box takes tuples from the list.
+            if _is_box(member):
+                by_class.update(self._box(self.of(children_of(member)[0])))
+            elif isinstance(member, Record):
                 by_class[self._input_class(member)] = self._once(member)
             elif inner := [self.of(child) for child in children_of(member)]:
                 by_class.update(_containers(member, inner))
@@ -120,7 +181,11 @@ def _containers(part: inspect.Type, inner: list[Convert]) -> dict[Any, Convert]:
     first = inner[0]
     if isinstance(part, inspect.DictType | inspect.FrozenDictType):
         second = inner[1]
-        return {dict: lambda it: {first(key): second(value) for key, value in it.items()}}
+
+        def convert(it: Any) -> Any:
+            return {first(key): second(value) for key, value in it.items()}
+
+        return {dict: convert} | {cls: partial(_rebuilt, cls, convert) for cls in FROZEN_DICTS}
     if isinstance(part, inspect.TupleType):
         return dict.fromkeys(
             _ARRAYS, lambda it: tuple([each(item) for each, item in zip(inner, it, strict=True)])
@@ -130,6 +195,10 @@ def _containers(part: inspect.Type, inner: list[Convert]) -> dict[Any, Convert]:
         return lambda it: cls(map(first, it))
 
     return {cls: converter(cls) for cls in _ARRAYS}
+
+
+def _rebuilt(cls: Any, convert: Convert, value: Any) -> Any:
+    return cls(convert(value))
 
 
 def _fallback(cls: Any, by_class: dict[Any, Convert]) -> Convert:
@@ -160,6 +229,12 @@ class _ToWire(_Converter):
 
     def _input_class(self, part: Record) -> Any:
         return value_class(part)
+
+    def _texts(self, form: TextForm) -> dict[Any, Convert]:
+        return dict.fromkeys((str, *form.classes), form.write)
+
+    def _box(self, items: Convert) -> dict[Any, Convert]:
+        return {tuple: lambda it: TupleBox(items(it))}
 
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         if self._input_class(part) is dict:
@@ -209,13 +284,15 @@ def _object_to_wire(
     part: Record, inner: dict[str, Convert], added: dict[str, Any], *, with_unset: bool
 ) -> Convert:
     cls = class_of(part)
-    names = [field.name for field in fields_of(cls)]
+    declared = [field.name for field in fields_of(cls)]
+    names = [*declared, EXTRA_FIELDS] if allows_extra(cls) else declared
     # A struct keeps the order of the fields when dicts are sorted for the canonical encoding.
     struct = msgspec.defstruct(
         cls.__name__,
         [*names, (UNSET_FIELDS, Any, UNSET)] if with_unset else names,
         tag=getattr(part, "tag", None),
         tag_field=getattr(part, "tag_field", None),
+        rename={EXTRA_FIELDS: EXTRA_KEY},
         eq=False,
     )
 
@@ -228,7 +305,7 @@ def _object_to_wire(
             setattr(result, name, each(getattr(result, name)))
         if with_unset:
             given = value.__pydantic_fields_set__
-            if unset := [name for name in names if name not in given and name not in added]:
+            if unset := [name for name in declared if name not in given and name not in added]:
                 setattr(result, UNSET_FIELDS, tuple(unset))
         return result
 
@@ -239,10 +316,18 @@ class _FromWire(_Converter):
     def _input_class(self, part: Record) -> Any:
         return part.cls if has_stand_in(part) else value_class(part)
 
+    def _texts(self, form: TextForm) -> dict[Any, Convert]:
+        return {str: form.read} | ({Ext: form.read_timestamp} if datetime in form.classes else {})
+
+    def _box(self, items: Convert) -> dict[Any, Convert]:
+        return {TupleBox: lambda box: items(box.items)}
+
     def _record(self, part: Record, inner: dict[str, Convert]) -> Convert:
         cls = class_of(part)
         optional = [field for field in fields_of(cls) if field.has_default]
         model, is_object = is_model(cls), is_object_class(cls)
+        has_extra = allows_extra(cls)
+        has_enum_values = model and cls.model_config.get("use_enum_values")
 
         def convert(stand_in: Any) -> Any:
             values = asdict(stand_in)
@@ -253,12 +338,24 @@ class _FromWire(_Converter):
                 values[field.name] = field.fixed_default()
             if model:
                 unset = [*(values.pop(UNSET_FIELDS) or ()), *(field.name for field in missing)]
-                return build_model(cls, values, values.keys() - unset)
+                extra = dict[str, Any](values.pop(EXTRA_FIELDS) or ()) if has_extra else None
+                if has_enum_values:
+                    _use_enum_values(cls, values, unset)
+                return build_model(cls, values, values.keys() - unset, extra)
             if is_object:
                 return build_object(cls, values)
             return cls(**{name: value for name, value in values.items() if value is not UNSET})
 
         return convert
+
+
+def _use_enum_values(cls: Any, values: dict[str, Any], unset: list[str]) -> None:
+    for name, info in cls.model_fields.items():
+        # Pydantic leaves a default as it was written, unless it validates defaults.
+        is_validated = info.validate_default or cls.model_config.get("validate_default")
+        plain = enum_values(values[name])
+        if name not in unset or is_validated or is_default(plain, info.default):
+            values[name] = plain
 
 
 class _Construct(_FromWire):
@@ -269,6 +366,7 @@ class _Construct(_FromWire):
                 for name, value in asdict(stand_in).items()
                 if value is not UNSET
             }
-            return construct_record(class_of(part), given)
+            extra = given.pop(EXTRA_FIELDS, {})
+            return construct_record(class_of(part), extra | given)
 
         return convert

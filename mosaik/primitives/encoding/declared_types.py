@@ -13,12 +13,12 @@ import msgspec
 from msgspec import inspect
 
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.annotations import annotations_within, is_union
+from mosaik.primitives.encoding.annotations import annotations_within, bare_type, class_in, is_union
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.records import is_record
 from mosaik.primitives.encoding.registered import CONVERTERS
 from mosaik.primitives.encoding.type_info import cached_by_type, type_info
-from mosaik.primitives.encoding.wire_type import wire_type
+from mosaik.primitives.encoding.wire_type import extended, is_extended, is_json_alias, wire_type
 from mosaik.primitives.ids import Digest
 
 #: What `Any` decodes into. In a union with `Any`, every other type arrives as one of these.
@@ -45,9 +45,13 @@ def require_encodable(of: Any) -> None:
         if isinstance(error.__cause__, RecursionError):
             raise  # msgspec cannot inspect the parts either
         places = annotations_within(of)
+        if is_extended(of):  # The parts of `JsonValue` are never encoded by their annotations.
+            aliases = (part for _, part in places if is_json_alias(part))
+            unused = [inner for alias in aliases for _, inner in annotations_within(alias)]
+            places = tuple((path, part) for path, part in places if part not in unused)
         for check in (_unknown_class, _rejected):
             for path, part in places:
-                if problem := check(part):
+                if problem := check(extended(part) if is_extended(of) else part):
                     raise CodecError(_located(path, problem)) from error
         raise
 
@@ -57,6 +61,8 @@ def require_round_trip(of: Any) -> None:
     """Check that a type is encodable and that its values decode to equal values."""
     require_encodable(of)
     for path, part in annotations_within(of):
+        if class_in(part) is abc.Sequence and is_extended(of):
+            continue
         if problem := _lossy(part):
             raise CodecError(_located(path, problem))
 
@@ -129,7 +135,7 @@ def _is_compared_by_identity(cls: type[Any]) -> bool:
 def _lost_unset(cls: type[msgspec.Struct]) -> str:
     """Describe a field whose UNSET would be lost. UNSET omits the field, so it must be the default."""
     for field in msgspec.structs.fields(cls):
-        if msgspec.UnsetType in get_args(field.type) and (
+        if msgspec.UnsetType in get_args(bare_type(field.type)) and (
             field.default is not msgspec.UNSET or cls.__struct_config__.array_like
         ):
             return (

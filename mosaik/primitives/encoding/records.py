@@ -5,6 +5,7 @@ one that it dropped.
 Pydantic and attrs are optional. Their classes are recognized by their attributes, without an import.
 """
 
+import builtins
 import copy
 import dataclasses
 import sys
@@ -26,6 +27,11 @@ _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
 NEVER: Final = sys.maxsize
 #: The attribute in which attrs caches a hash. The hash is valid in one process only.
 CACHED_HASH: Final = "_attrs_cached_hash"
+#: `frozendict`, if this Python has it.
+FROZEN_DICTS: Final[tuple[Any, ...]] = (
+    (vars(builtins)["frozendict"],) if "frozendict" in vars(builtins) else ()
+)
+DICTS: Final[tuple[Any, ...]] = (dict, *FROZEN_DICTS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,17 +261,25 @@ def _model_fields(cls: Any) -> Iterator[RecordField]:
                 yield RecordField(name, annotation, factory=factory)
 
 
-def build_model(cls: Any, values: dict[str, Any], fields_set: set[str]) -> Any:
+def build_model(
+    cls: Any, values: dict[str, Any], fields_set: set[str], extra: dict[str, Any] | None = None
+) -> Any:
     """Create a Pydantic model from all its fields, as `pickle` does. No validator runs."""
+    if extra and not extra.keys().isdisjoint(values):
+        raise ValueError(f"an extra field of {cls.__name__} has the name of a declared one")
     model = cls.__new__(cls)
     model.__setstate__(
         {
             "__dict__": values,
-            "__pydantic_fields_set__": fields_set,
-            "__pydantic_extra__": None,
+            "__pydantic_fields_set__": fields_set.union(extra) if extra else fields_set,
+            "__pydantic_extra__": extra,
             "__pydantic_private__": None,
         }
     )
+    if (
+        extra is not None
+    ):  # If the class declares this attribute, it is in the dict that was just replaced.
+        object.__setattr__(model, "__pydantic_extra__", extra)
     return model
 
 

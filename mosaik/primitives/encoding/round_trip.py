@@ -18,8 +18,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import is_object_class, post_init_of
+from mosaik.primitives.encoding.records import DICTS, is_object_class, post_init_of
 from mosaik.primitives.encoding.registered import CONVERTERS
+from mosaik.primitives.encoding.text_classes import is_text_class
 from mosaik.primitives.encoding.type_info import class_of, is_any, members_of
 
 _ANY: Final = inspect.AnyType()
@@ -81,7 +82,7 @@ def _changed(sent: Any, received: Any, declared: inspect.Type) -> str:
         return f"the key {extra[0]!r} would be dropped; declare it" if extra else ""
     if before is not after:  # converted to the declared type
         return "UNSET would arrive as the field's default" if sent is msgspec.UNSET else ""
-    if issubclass(before, (*_ARRAYS, dict)):
+    if issubclass(before, (*_ARRAYS, *DICTS)):
         if len(sent) == len(received):
             return ""
     elif _has_fields(before) or _same_content(sent, received):
@@ -97,7 +98,11 @@ def _same_content(sent: Any, received: Any) -> bool:
     if (converter := CONVERTERS.get(_class(sent))) is not None:
         return converter.encode(sent) == converter.encode(received)
     if isinstance(sent, datetime) and sent.tzinfo and received.tzinfo:
-        return bool(sent.astimezone(UTC) == received)  # an ambiguous local time equals no UTC time
+        return bool(
+            sent.astimezone(UTC) == received.astimezone(UTC)
+        )  # an ambiguous local time equals no UTC time
+    if is_text_class(_class(sent)):
+        return False
     return msgspec.msgpack.encode(sent, enc_hook=bytes) == msgspec.msgpack.encode(
         received, enc_hook=bytes
     )
@@ -132,7 +137,7 @@ def _parts(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
         for field in declared.fields:
             if field.name in sent and field.name in received:
                 yield f"[{field.name!r}]", sent[field.name], received[field.name], field.type
-    elif isinstance(sent, dict) and isinstance(received, dict):
+    elif isinstance(sent, DICTS) and isinstance(received, DICTS):
         yield from _entries(sent, received, declared)
     elif isinstance(sent, _ARRAYS) and isinstance(received, _ARRAYS):
         yield from _items(sent, received, declared)
@@ -141,7 +146,8 @@ def _parts(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
 def _entries(sent: Any, received: Any, declared: inspect.Type) -> Iterator[_Part]:
     keys, values = getattr(declared, "key_type", _ANY), getattr(declared, "value_type", _ANY)
     # The order of `dict.items` is the one that was encoded, also for an OrderedDict.
-    pairs: Iterable[Any] = zip(dict[Any, Any].items(sent), received.items(), strict=False)
+    given = (dict[Any, Any] if issubclass(_class(sent), dict) else sent.__class__).items(sent)
+    pairs: Iterable[Any] = zip(given, received.items(), strict=False)
     for (key, before), (new_key, after) in pairs:
         yield "[key]", key, new_key, keys
         yield f"[{reprlib.repr(key)}]", before, after, values

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from enum import Enum
 from functools import lru_cache, partial
 from itertools import chain, cycle, starmap
 from typing import Any, Final
@@ -20,16 +21,18 @@ from mosaik.primitives.encoding.annotations import (
 )
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.labels import constants_of, encoded_default, label_of
-from mosaik.primitives.encoding.records import fields_of, is_default, is_model, since_of
+from mosaik.primitives.encoding.records import DICTS, fields_of, is_default, is_model, since_of
 from mosaik.primitives.encoding.type_info import (
     Record,
     added_fields,
     cached_by_type,
     children_of,
     class_of,
+    is_json_value,
     is_positional,
     members_of,
     parts_leading_to,
+    text_form_of,
     type_info,
     value_class,
     walk,
@@ -147,6 +150,10 @@ class _Describer:
         shapes: list[str] = []
         members = sorted(members_of(part), key=_place_in_union)
         later = [it for it, since in self._marks.constants(part).items() if since > self._version]
+        if (form := text_form_of(part)) is not None:
+            shapes.append(form.describe())
+        if is_json_value(part):
+            shapes.append("json")
         for member in members:
             if isinstance(member, _CONSTANTS):
                 shapes += constants_of(member, later)
@@ -231,7 +238,7 @@ class _Measurer:
         if id(part) not in self._relevant:
             return 1
         constants, members = self._marks.constants(part), list(members_of(part))
-        found = [constants[it] for it in constants if type(it) is type(value) and it == value]
+        found = [constants[it] for it in constants if _is_constant(it, value)]
         for member in members:
             if not isinstance(member, Record):
                 found += starmap(self.version, _items(member, value))
@@ -253,11 +260,17 @@ class _Measurer:
             yield self.version(field.type, item)
 
 
+def _is_constant(constant: Any, value: Any) -> bool:
+    """A model with ``use_enum_values`` holds the value of a member."""
+    forms = (constant, constant.value) if isinstance(constant, Enum) else (constant,)
+    return any(type(each) is type(value) and each == value for each in forms)
+
+
 def _items(part: inspect.Type, value: Any) -> Iterable[tuple[inspect.Type, Any]]:
     """Return the items of a container with their types, or nothing if the value is no such container."""
     items: Any = value
     is_map = isinstance(part, inspect.DictType | inspect.FrozenDictType)
-    if not isinstance(value, dict if is_map else (list, tuple, set, frozenset)):
+    if not isinstance(value, DICTS if is_map else (list, tuple, set, frozenset)):
         return ()
     # Repeating the types fits a list, a tuple, and the alternating keys and values of a map.
     return zip(cycle(children_of(part)), chain.from_iterable(items.items()) if is_map else items)

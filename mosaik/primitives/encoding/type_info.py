@@ -12,7 +12,8 @@ from typing import Any, Final, TypeVar, get_origin
 from msgspec import inspect
 
 from mosaik.primitives.encoding.records import fields_of, is_frozen
-from mosaik.primitives.encoding.wire_type import original_of, wire_type
+from mosaik.primitives.encoding.text_form import TextForm
+from mosaik.primitives.encoding.wire_type import JSON_VALUE, TEXT_FORM, original_of, wire_type
 from mosaik.primitives.ids import Digest
 
 T = TypeVar("T")
@@ -85,6 +86,25 @@ def members_of(part: inspect.Type) -> Iterator[inspect.Type]:
             yield from members_of(member)
     else:
         yield part
+
+
+def _mark_of(part: inspect.Type, key: str) -> Any:
+    extra: dict[str, Any] = getattr(part, "extra", None) or {}
+    if key in extra:
+        return extra[key]
+    members = children_of(part) if isinstance(part, inspect.Metadata | inspect.UnionType) else ()
+    return next((mark for each in members if (mark := _mark_of(each, key))), None)
+
+
+def text_form_of(part: inspect.Type) -> TextForm | None:
+    """Return the `TextForm` of a part, or of a member of it."""
+    form: TextForm | None = _mark_of(part, TEXT_FORM)
+    return form
+
+
+def is_json_value(part: inspect.Type) -> bool:
+    """Return True for the `Any` that takes the place of Pydantic's `JsonValue`."""
+    return bool(_mark_of(part, JSON_VALUE))
 
 
 def is_any(part: inspect.Type) -> bool:

@@ -14,18 +14,34 @@ would give each replica another value. The names of the fields that the caller d
 because ``model_dump(exclude_unset=True)`` depends on them.
 
 An attrs class gets a stand-in for the same reason, and because msgspec would drop its private fields.
+
+The arguments of a `Machine` are decoded for one run on one node, so they may have more types than a command
+that every replica must read alike. They are marked by `extended`. In such a type:
+
+* Scalars that msgspec lacks, or cannot tell apart, become a `str` with a `TextForm`. * A `Sequence` becomes
+a list or a `TupleBox`, and Pydantic's `JsonValue` becomes `Any`, which is then checked. * The stand-in of a
+model with ``extra="allow"`` has one more field for the extra ones.
+
+With ``zones``, a `datetime` or a `time` gets a `TextForm` too. Both wire types accept the same bytes. The one
+without is faster and describes the schema, and the other is needed only to write a zone and to read one.
 """
 
+import inspect
+import sys
 import typing
-from datetime import date, datetime
+from collections import abc
+from datetime import date, datetime, time
 from enum import Enum
-from typing import Annotated, Any, Final, Literal, get_args, get_origin
+from types import GenericAlias, NoneType, SimpleNamespace
+from typing import Annotated, Any, Final, Generic, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 from msgspec import UNSET
+from msgspec.msgpack import Ext
 
 from mosaik.primitives.encoding.annotations import (
     annotations_within,
+    bare_type,
     bound_fields,
     class_in,
     is_union,
@@ -39,10 +55,21 @@ from mosaik.primitives.encoding.records import (
     is_object_class,
     is_record,
 )
+from mosaik.primitives.encoding.text_classes import text_classes_of
+from mosaik.primitives.encoding.text_form import TextForm, is_textual
+
+T = TypeVar("T")
 
 #: The keys of the tag, and of the names of a model's unset fields. Pydantic allows no such field names.
 _TAG_FIELD: Final = "_type"
 UNSET_FIELDS: Final = "_unset"
+#: The attribute in which a model has its extra fields, and their key.
+EXTRA_FIELDS: Final = "__pydantic_extra__"
+EXTRA_KEY: Final = "_extra"
+#: The keys in `msgspec.Meta.extra` that mark a `str` with its `TextForm`, and an `Any` as a JSON value.
+TEXT_FORM: Final = "mosaik.text_form"
+JSON_VALUE: Final = "mosaik.json_value"
+_EXTENDED: Final = "mosaik.extended"
 #: Pydantic's classes that only select a validator, and the classes of their values.
 _VALIDATED: Final[dict[str, Any]] = {
     "EmailStr": str,
@@ -51,12 +78,31 @@ _VALIDATED: Final[dict[str, Any]] = {
 }
 
 
-def wire_type(of: Any) -> Any:
+class TupleBox(msgspec.Struct, Generic[T], tag="tuple", tag_field=_TAG_FIELD):
+    """A tuple in a `Sequence`, which would otherwise arrive as a list."""
+
+    items: T
+
+
+def extended(of: Any) -> Any:
+    """Mark a type as that of a `Machine`'s argument or event, unless that makes no difference."""
+    parts = (part for _, part in annotations_within(of))
+    is_affected = any(part in (Any, object) or _is_extension(part, zones=True) for part in parts)
+    return Annotated[of, _EXTENDED] if is_affected and not is_extended(of) else of
+
+
+def is_extended(of: Any) -> bool:
+    """Return True if a type has a part from `extended`. The whole type then counts as extended."""
+    marked = (part for _, part in annotations_within(of) if get_origin(part) is Annotated)
+    return any(mark is _EXTENDED for part in marked for mark in get_args(part)[1:])
+
+
+def wire_type(of: Any, *, zones: bool = False) -> Any:
     """Return the type that msgspec decodes for `of`. It is `of` itself if that needs no stand-in.
 
     Raise `TypeError`, with a remedy, if a class cannot be replicated.
     """
-    return _Translator().translate(of)
+    return _Translator(is_extended=is_extended(of), zones=zones).translate(of)
 
 
 def original_of(cls: Any) -> Any:
@@ -94,26 +140,107 @@ def _is_unsupported(part: Any) -> bool:
     return has_tag or is_model(cls) or is_attrs_class(cls) or validated_class(cls) is not None
 
 
+def is_json_alias(part: Any) -> bool:
+    """Return True for Pydantic's `JsonValue`, whether or not its alias was resolved."""
+    part = unaliased(part)
+    marks = get_args(part)[1:] if get_origin(part) is Annotated else ()
+    return any(getattr(mark, "__name__", "") == "_AllowAnyJson" for mark in marks)
+
+
+def _validated(member: Any) -> Any:
+    return validated_class(class_in(member)) or member
+
+
+def _textual_members(part: Any, *, zones: bool) -> list[Any]:
+    """Return the members of a type that need a `TextForm`."""
+    members = [*map(_validated, union_members(part))]
+    textual = [*filter(is_textual, members)]
+    classes = [*map(class_in, textual)]
+    if any(map(text_classes_of, classes)):
+        return textual
+    if textual and len(members) > 1:
+        numbers = [it for it in members if class_in(it) in (int, Literal) and it not in textual]
+        try:
+            msgspec.msgpack.Decoder(_union([*textual, *numbers]))
+        except TypeError:
+            return textual
+    return [it for it in textual if class_in(it) in (datetime, time)] if zones else []
+
+
+def _is_extension(part: Any, *, zones: bool) -> bool:
+    """Return True for a part that is translated otherwise in an extended type."""
+    cls = class_in(part)
+    if is_model(cls):
+        return cls.model_config.get("extra") == "allow" or "use_enum_values" in cls.model_config
+    return cls is abc.Sequence or is_json_alias(part) or bool(_textual_members(part, zones=zones))
+
+
+def _union(members: abc.Iterable[Any]) -> Any:
+    return typing.Union[tuple(members)]  # noqa: UP007 - the members are known only at run time
+
+
+def _with_text_form(textual: list[Any], others: list[Any]) -> Any:
+    """Return the union of a `str` for the textual members, and the other, translated ones."""
+    form = TextForm(textual)
+    mark = msgspec.Meta(extra={TEXT_FORM: form})
+    if datetime not in form.classes:
+        return _union([Annotated[str, mark], *others])
+    # A timestamp is an `Ext` beside a `str`, and that cannot be a key. `Any` is safe, because the
+    # wire type without zones has accepted the bytes.
+    if not form.is_union and all(each in (NoneType, int) for each in others):
+        return Annotated[Any, mark]
+    return _union([Annotated[str, mark], Ext, *others])
+
+
 class _Translator:
     """Makes the wire type of one declared type."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_extended: bool, zones: bool) -> None:
         self._stand_ins: dict[object, Any] = {}
+        self._is_extended = is_extended
+        self._zones = zones
+
+    def _is_translated(self, part: Any) -> bool:
+        is_extension = self._is_extended and _is_extension(part, zones=self._zones)
+        return is_extension or _is_unsupported(part)
+
+    def _extension(self, part: Any) -> Any:
+        """Return the wire type of a part that only an extended type has, or None."""
+        if is_json_alias(part) or (is_union(part) and any(map(is_json_alias, get_args(part)))):
+            if all(is_json_alias(it) or it is NoneType for it in get_args(part) if is_union(part)):
+                return Annotated[Any, msgspec.Meta(extra={JSON_VALUE: True})]
+            raise TypeError("JsonValue can share a union only with None; use a field of its own")
+        if class_in(part) is abc.Sequence:
+            item = self.translate((*get_args(bare_type(part)), Any)[0])
+            marks = get_args(part)[1:] if get_origin(part) is Annotated else ()
+            box: Any = TupleBox
+            annotated: Any = Annotated
+            as_list = annotated[GenericAlias(list, item), None, *marks]
+            as_tuple = annotated[GenericAlias(tuple, (item, ...)), None, *marks]
+            return _union([as_list, box[as_tuple]])
+        if get_origin(part) is Annotated and is_union(bare_type(part)):
+            return None
+        if not (textual := _textual_members(part, zones=self._zones)):
+            return None
+        others = [it for it in union_members(part) if _validated(it) not in textual]
+        return _with_text_form(textual, [self.translate(_union(others))] if others else [])
 
     def translate(self, part: Any, *, tagged: bool = False) -> Any:
-        if not tagged and not any(_is_unsupported(it) for _, it in annotations_within(part)):
+        if not tagged and not any(self._is_translated(it) for _, it in annotations_within(part)):
             return part
         part = unaliased(part)
+        if self._is_extended and (extension := self._extension(part)) is not None:
+            return extension
         origin, args = get_origin(part) or part, get_args(part)
         if origin is Annotated:
             return Annotated[self.translate(args[0], tagged=tagged), *args[1:]]
         if is_union(part):
-            tags = _needs_tags(part)
-            members = tuple(
+            has_box = self._is_extended and abc.Sequence in map(class_in, union_members(part))
+            tags = has_box or _needs_tags(part)
+            return _union(
                 self.translate(member, tagged=tags and is_object_class(class_in(member)))
                 for member in union_members(part)
             )
-            return typing.Union[members]  # noqa: UP007 - the members are known only at run time
         if is_record(origin):
             return self._stand_in(part, tagged=tagged or "__tag__" in vars(origin))
         if origin is Literal or not args:
@@ -137,7 +264,10 @@ class _Translator:
                     f"the field name {cls.__name__}.{field.name} is reserved; rename it"
                 )
         if is_model(cls):
-            _check_model(cls, fields)
+            _check_model(cls, fields, is_extended=self._is_extended)
+            if allows_extra(cls):
+                fields.append(RecordField(EXTRA_FIELDS, extra_type(cls)))
+                optional.add(EXTRA_FIELDS)
             fields.append(RecordField(UNSET_FIELDS, tuple[str, ...]))
             optional.add(UNSET_FIELDS)
         stand_in = self._stand_ins[key] = msgspec.defstruct(
@@ -166,15 +296,32 @@ def _layout(cls: Any, *, tagged: bool) -> dict[str, Any]:
             "array_like": config.array_like,
             "rename": dict(zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)),
         }
+    rename = {EXTRA_FIELDS: EXTRA_KEY}
     if tagged:
-        return {"tag": tag, "tag_field": _TAG_FIELD}
-    return {"array_like": issubclass(cls, tuple)}
+        return {"tag": tag, "tag_field": _TAG_FIELD, "rename": rename}
+    return {"array_like": issubclass(cls, tuple), "rename": rename}
 
 
-def _check_model(cls: Any, fields: list[RecordField]) -> None:
+def allows_extra(cls: Any) -> bool:
+    """Return True for a model with ``extra="allow"``."""
+    return is_model(cls) and cls.model_config.get("extra") == "allow"
+
+
+def extra_type(cls: Any) -> Any:
+    """Return the type of the dict in which a model has its extra fields."""
+    for base in cls.__mro__:
+        declared = inspect.get_annotations(base).get(EXTRA_FIELDS)
+        if declared is not None and not base.__module__.startswith("pydantic."):
+            holder = SimpleNamespace(__annotations__={"it": declared})
+            names = vars(sys.modules[base.__module__])
+            return typing.get_type_hints(holder, names, include_extras=True)["it"]
+    return dict[str, Any]
+
+
+def _check_model(cls: Any, fields: list[RecordField], *, is_extended: bool) -> None:
     """Refuse a model whose values are more than, or other than, its declared fields."""
     name, config = cls.__name__, cls.model_config
-    if config.get("extra") == "allow":
+    if allows_extra(cls) and not is_extended:
         raise TypeError(
             f"the extra fields of {name} have no declared type; remove extra='allow' and declare a "
             "dict field for them"
@@ -183,7 +330,7 @@ def _check_model(cls: Any, fields: list[RecordField]) -> None:
         raise TypeError(
             f"the private attribute {name}.{private} is not encoded; make it a field or a property"
         )
-    for field in fields if config.get("use_enum_values") else ():
+    for field in fields if config.get("use_enum_values") and not is_extended else ():
         if _has_enum(field.annotation):
             raise TypeError(
                 f"{name}.{field.name} holds a plain value but would arrive as an enum member; "

@@ -5,11 +5,13 @@ datetime with a time zone, and cannot put an earlier value into a field of a rec
 """
 
 from collections import defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from itertools import product
 from math import inf, isfinite, nan
 from typing import Annotated, Any, Final, NotRequired, Required, get_args, get_origin
 
@@ -17,6 +19,7 @@ from hypothesis import strategies as st
 
 from mosaik.primitives.encoding.annotations import bound_fields, union_members
 from mosaik.primitives.encoding.records import fields_of, is_model, is_record
+from mosaik.primitives.encoding.text_classes import from_text, text_classes_of
 from mosaik.primitives.encoding.wire_type import validated_class
 from mosaik.primitives.ids import Digest
 
@@ -48,6 +51,14 @@ _SCALARS: Final[dict[Any, st.SearchStrategy[Any]]] = {
     ),
     time: st.builds(time.replace, st.times(), tzinfo=_ZONES),
 }
+#: Each kind of path, address, URL and secret accepts some of these.
+_TEXTS: Final = (
+    *("abcd", "/a/b", "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2"),
+    *(
+        f"{scheme}://example.com/a"
+        for scheme in ("https", "wss", "ftp", "file", "postgres", "redis")
+    ),
+)
 _ANY: Final = int | str | float | bool | bytes | list[Any] | dict[str, Any] | None
 
 
@@ -82,6 +93,8 @@ class Values:
             return self.draw(draw, _ANY, marks, depth)
         if depth and self._earlier.get(cls) and draw(st.booleans()):
             return draw(st.sampled_from(list(self._earlier[cls].values())))
+        if classes := text_classes_of(cls):
+            return draw(st.sampled_from(_examples_of(classes)))
         if is_record(cls):
             values: dict[str, Any] = {}
             for field in bound_fields(of):
@@ -101,7 +114,16 @@ class Values:
         items = [self.draw(draw, args[0], (), depth) for _ in range(count)]
         if _is_a(cls, Mapping):
             return {key: self.draw(draw, args[1], (), depth) for key in items}
-        return cls(items)
+        return items if cls is Sequence else cls(items)
+
+
+def _examples_of(classes: tuple[Any, ...]) -> list[Any]:
+    """Return the values that text classes make of `_TEXTS`."""
+    values: list[Any] = []
+    for cls, text in product(classes, _TEXTS):
+        with suppress(ValueError):
+            values.append(from_text(cls, text))
+    return values
 
 
 def _is_a(of: Any, *bases: Any) -> bool:

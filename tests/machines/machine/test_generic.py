@@ -2,7 +2,7 @@
 
 import pickle
 from dataclasses import dataclass
-from pathlib import Path
+from fractions import Fraction
 from typing import Any, Generic, TypeVar, assert_type
 
 import pydantic
@@ -72,5 +72,5 @@ def test_generic_machine_refuses_other_and_unsupported_types() -> None:
     assert assert_type(cache.execute(Cache[str, int].put("a", value=2)), int) == 2
     with pytest.raises(ConfigError, match=r"put\.value"):
         cache.restart(Cache[str, str])
-    with pytest.raises(ConfigError, match="Path"):
-        Cache[str, Path]()
+    with pytest.raises(ConfigError, match="Fraction"):
+        Cache[str, Fraction]()

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timedelta, tzinfo
 from enum import Enum
+from fractions import Fraction
 from functools import cached_property
-from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
 import attrs
@@ -193,7 +193,7 @@ def test_restore_gives_a_new_private_attribute_its_default() -> None:
 
 REFUSED: Final = {
     r"it\[value\] cannot be saved: the class Dog is not declared": (Animal, Dog("rex")),
-    r"it\[value\]\.name cannot be saved: a \w*Path is not": (Animal, Animal(Path())),  # type: ignore[arg-type]  # the mistake
+    r"it\[value\]\.name cannot be saved: a Fraction is not": (Animal, Animal(Fraction())),  # type: ignore[arg-type]  # the mistake
     r"it\[value\]\[key\] cannot be saved: a Mutable is mutable": (Any | Mutable, {Mutable(1): 1}),
     r"it\[value\]\.default_factory cannot be saved": (Any, defaultdict[int, int](lambda: 1)),
     r"it\[value\] cannot be saved: a Zone is not": (datetime, datetime(1, 1, 1, tzinfo=Zone())),
@@ -213,11 +213,11 @@ def test_snapshot_refuses_a_value_with_its_path(message: str, size: int) -> None
 @pytest.mark.parametrize(
     ("of", "message"),
     [
-        (deque[tuple[int, Path]], r"at \[item\]\[1\]: pathlib.*Path cannot be saved"),
+        (deque[tuple[int, Fraction]], r"at \[item\]\[1\]: fractions.Fraction cannot be saved"),
         (list[Cart], r"Cart\.total is a cached_property"),
         (dict[str, Table], r"at \[value\]: .*Table cannot be saved"),
         (dict[str, set[Mutable]], r"at \[value\]: .*make Mutable frozen"),
-        (pydantic.create_model("Site", url=pydantic.HttpUrl), r"at Site\.url: .*cannot be saved"),
+        (pydantic.create_model("Site", share=Fraction), r"at Site\.share: .*cannot be saved"),
     ],
 )
 def test_class_definition_refuses_an_annotation_that_cannot_be_saved(of: Any, message: str) -> None:

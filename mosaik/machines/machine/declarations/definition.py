@@ -181,7 +181,7 @@ class Definition:
             codec = self.command_codec if is_own else Codec[Any](type(command))
             if is_too_deep(codec.encode_checked(command)):
                 raise CodecError("it is nested too deeply")
-            encoded = codec.encode_canonical(command, keep_unset=True)
+            encoded = codec.encode_canonical(command, keep_zones=True)
             decoded = self.command_codec.decode(encoded)
         except CodecError as error:
             reason = describe_misuse(command, Command) or error.__cause__ or error

@@ -4,33 +4,15 @@ Their chunks precede those of the rows, and start with a mark.
 A machine that has emitted nothing writes none.
 """
 
-from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Any, Final
-
-import msgspec
+from typing import Final
 
 from mosaik.errors import CodecError
 from mosaik.machines.protocol.events import EventHistory
-from mosaik.machines.values.table import Table
-from mosaik.primitives.encoding.canonical import encode_canonical
-from mosaik.primitives.encoding.codec import to_plain
+from mosaik.machines.values.event_codec import encode_event_value
 
 _MARK: Final = b"\0events"
-
-
-def _to_plain(value: Any) -> Any:
-    """Convert the containers that only state can hold to those that a watcher can decode."""
-    items: Any = value
-    if isinstance(value, deque):
-        return msgspec.Raw(encode_canonical(list(items), _encode))
-    if isinstance(value, Table):
-        return msgspec.Raw(encode_canonical(dict(items.items()), _encode))
-    return to_plain(value)
-
-
-_encode: Final = msgspec.msgpack.Encoder(enc_hook=_to_plain).encode
 
 
 def is_event_chunk(chunk: bytes) -> bool:
@@ -41,7 +23,7 @@ def is_event_chunk(chunk: bytes) -> bool:
 def encode_event(key: str, value: object) -> tuple[str, bytes]:
     """Return an event as effects hold it, or raise `CodecError`."""
     try:
-        return str.encode(key).decode(), encode_canonical(value, _encode)
+        return str.encode(key).decode(), encode_event_value(value)
     except (NotImplementedError, OverflowError, TypeError, ValueError) as error:
         raise CodecError(
             f"the event {key!r:.100} cannot be encoded: {error}. Its key must be text, and its "

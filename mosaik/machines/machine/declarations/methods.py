@@ -30,6 +30,7 @@ from mosaik.machines.values.classes import require_storable
 from mosaik.machines.values.copying import copy_value
 from mosaik.primitives.encoding.annotations import variables_of
 from mosaik.primitives.encoding.records import NEVER, since_of
+from mosaik.primitives.encoding.wire_type import extended
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -147,7 +148,7 @@ class Method:
         if parameter.annotation is _EMPTY:
             raise ConfigError(f"{where}: annotate it with its type")
         of = evaluate(parameter.annotation, self.owner, where)
-        require_supported(of, where)
+        require_supported(extended(of), where)
         if since_of(of) > self.since and parameter.default is _EMPTY:
             raise ConfigError(
                 f"{where} is new in version {since_of(of)} but has no default. Give it one that "
@@ -166,7 +167,9 @@ class Method:
             namespace = {
                 "__module__": self.owner.__module__,
                 "__doc__": self.__doc__,
-                "__annotations__": {each.name: self.arguments[each.name] for each in fields},
+                "__annotations__": {
+                    each.name: extended(self.arguments[each.name]) for each in fields
+                },
                 **{each.name: _default(each) for each in fields if each.default is not _EMPTY},
             }
             options = {"tag": self.name, "tag_field": NAME_FIELD, "kw_only": kw_only}

@@ -1,0 +1,86 @@
+"""The classes whose values are a text, and that msgspec does not know: paths, IP addresses, URLs and secrets.
+
+Arguments, events, rows and results all hold that text. Pydantic's classes are recognized without an import.
+"""
+
+import ipaddress
+import sys
+from base64 import b64decode, b64encode
+from functools import lru_cache
+from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
+from typing import Any, Final
+
+from mosaik.primitives.encoding.registered import CONVERTERS
+
+#: Marks a secret wherever it is encoded, so that a tool can mask it without the application's classes.
+SECRET: Final = "@secret"  # noqa: S105 - no password
+SECRET_CLASSES: Final = ("SecretStr", "SecretBytes")
+MASK: Final = "**********"
+
+_ADDRESSES: Final = {
+    f"IPvAny{kind}": (getattr(ipaddress, f"IPv4{kind}"), getattr(ipaddress, f"IPv6{kind}"))
+    for kind in ("Address", "Interface", "Network")
+}
+_PATHS: Final = (PosixPath, WindowsPath, PurePosixPath, PureWindowsPath)
+_STANDARD: Final = frozenset((*_PATHS, *(cls for pair in _ADDRESSES.values() for cls in pair)))
+#: The modules of Pydantic and the names of its classes. From 2.10 on, those of URLs wrap those of its core.
+_SECRETS: Final = [("pydantic.types", name) for name in SECRET_CLASSES]
+_URLS: Final = [
+    ("pydantic.networks", "_BaseUrl"),
+    ("pydantic.networks", "_BaseMultiHostUrl"),
+    ("pydantic_core", "Url"),
+    ("pydantic_core", "MultiHostUrl"),
+]
+
+
+def _derives_from(cls: Any, names: list[tuple[str, str]]) -> bool:
+    return any(
+        getattr(sys.modules.get(module), name, None) in cls.__mro__ for module, name in names
+    )
+
+
+def is_secret(cls: Any) -> bool:
+    """Return True for Pydantic's `SecretStr` and `SecretBytes`."""
+    return cls.__name__ in SECRET_CLASSES and _derives_from(cls, _SECRETS)
+
+
+def is_text_class(cls: Any) -> bool:
+    """Return True if a class is encoded as its text. One that is registered keeps its own bytes."""
+    return cls not in CONVERTERS and has_text(cls)
+
+
+@lru_cache(maxsize=1024)
+def has_text(cls: Any) -> bool:
+    """Return True if `to_text` takes the values of a class."""
+    return cls in _STANDARD or is_secret(cls) or _derives_from(cls, _URLS)
+
+
+def text_classes_of(declared: Any) -> tuple[Any, ...]:
+    """Return the text classes that an annotation stands for, such as both kinds of `IPvAnyAddress`."""
+    if not isinstance(declared, type) or declared in CONVERTERS:
+        return ()
+    if declared in (Path, PurePath):
+        return tuple(cls for cls in _PATHS if declared in cls.__mro__)
+    if declared.__module__ == "pydantic.networks" and declared.__name__ in _ADDRESSES:
+        return _ADDRESSES[declared.__name__]
+    return (declared,) if is_text_class(declared) else ()
+
+
+def to_text(value: Any) -> str:
+    """Return the text of a value. That of a secret is not masked."""
+    if not is_secret(value.__class__):
+        return str(value)
+    secret = value.get_secret_value()
+    if type(secret) is not (str if value.__class__.__name__ == "SecretStr" else bytes):
+        raise ValueError(f"a {value.__class__.__name__} holds a {type(secret).__name__}")
+    return secret if isinstance(secret, str) else b64encode(secret).decode()
+
+
+def from_text(cls: Any, text: str) -> Any:
+    """Return the value of a text. Raise `ValueError`, without the text, which may hold a password."""
+    try:
+        return cls(b64decode(text, validate=True) if cls.__name__ == "SecretBytes" else text)
+    except NotImplementedError:
+        raise ValueError(f"this system has no {cls.__name__}; use a PurePath") from None
+    except ValueError:
+        raise ValueError(f"the text is not a valid {cls.__name__}") from None

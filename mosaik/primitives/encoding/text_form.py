@@ -1,0 +1,179 @@
+"""`TextForm`: the scalar members of a type, encoded as one `str`.
+
+Theory of operation
+-------------------
+msgspec does not know a URL or a path, loses the zone of a `datetime`, and refuses a union of two types that
+it writes as text, such as ``UUID | str``. In a wire type, a single `str` takes the place of all such
+members. Unlike a custom type of msgspec, it can share a union with numbers, lists and records, and it is
+valid JSON.
+
+If there are several members, the text starts with the name of one, as in ``@UUID:`` or ``@str:``. A secret
+always starts with ``@secret:``. A text without such a label comes from a person or from an event, and is
+read as the most specific member that accepts it.
+"""
+
+import json
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from typing import Annotated, Any, Final, Literal, NamedTuple, get_args, get_origin
+from uuid import UUID
+
+import msgspec
+from msgspec.msgpack import Ext
+
+from mosaik.primitives.encoding.annotations import bare_type, class_in
+from mosaik.primitives.encoding.clocks import (
+    is_changed_by_msgspec,
+    parse_clock,
+    without_note,
+    write_clock,
+)
+from mosaik.primitives.encoding.records import since_of
+from mosaik.primitives.encoding.text_classes import (
+    MASK,
+    SECRET,
+    from_text,
+    has_text,
+    is_secret,
+    text_classes_of,
+    to_text,
+)
+
+#: From the most specific. Enums, addresses and URLs precede these, and paths and secrets follow `str`.
+_NATIVE: Final = (date, datetime, time, timedelta, UUID, Decimal, str, bytes, bytearray)
+_SECRET_LABEL: Final = f"{SECRET}:"
+
+
+def is_textual(member: Any) -> bool:
+    """Return True for a member of a union that a `TextForm` can take over."""
+    cls = class_in(member)
+    if cls is Literal:
+        return all(type(each) is str for each in get_args(bare_type(member)))
+    is_enum = isinstance(cls, type) and issubclass(cls, Enum)
+    return is_enum or cls in _NATIVE or bool(text_classes_of(cls))
+
+
+def labelled_text(value: Any) -> str:
+    """Return the text of a value of a text class, where no type is declared."""
+    return (_SECRET_LABEL if is_secret(value.__class__) else "") + to_text(value)
+
+
+def for_display(value: Any) -> Any:
+    """Return plain data with its secrets masked, and the zones of its times readable."""
+    items: Any = value
+    if isinstance(value, str):
+        return MASK if value.startswith(_SECRET_LABEL) else without_note(value)
+    if isinstance(value, dict):
+        return {for_display(key): for_display(each) for key, each in items.items()}
+    if isinstance(value, list | tuple):
+        return items.__class__(map(for_display, items))
+    return value
+
+
+class _Member(NamedTuple):
+    """`cls` is the class of the values, and `of` the annotation with its constraints."""
+
+    cls: Any
+    of: Any
+
+    @property
+    def rank(self) -> tuple[int, str]:
+        if self.cls in _NATIVE:
+            return _NATIVE.index(self.cls), self.cls.__name__
+        is_any_text = is_secret(self.cls) or issubclass(self.cls, PurePath)
+        return len(_NATIVE) if is_any_text else -1, self.cls.__name__
+
+    @property
+    def label(self) -> str:
+        """The start of its texts in a union. That of a secret starts as every secret does."""
+        name = self.cls.__dict__.get("__tag__", self.cls.__name__)
+        return f"{_SECRET_LABEL}@{name}:" if is_secret(self.cls) else f"@{name}:"
+
+    def describe(self) -> str:
+        """Return its name in a schema, with all that limits the texts that it accepts."""
+        limits: list[Any] = []
+        if issubclass(self.cls, Enum):
+            limits += [each.value for each in self.cls]
+        elif class_in(self.of) is Literal:
+            limits += get_args(bare_type(self.of))
+        for meta in get_args(self.of)[1:] if get_origin(self.of) is Annotated else ():
+            if isinstance(meta, msgspec.Meta):
+                limits.append([meta.min_length, meta.max_length, meta.pattern, meta.tz])
+        return self.label + ",".join(sorted(map(json.dumps, limits)))
+
+    def write(self, value: Any) -> str:
+        if self.cls in (datetime, time):
+            return write_clock(value)
+        return to_text(value) if has_text(self.cls) else str(msgspec.to_builtins(value))
+
+    def read(self, text: str) -> Any:
+        if self.cls in (datetime, time):
+            return parse_clock(text, self.of)
+        if has_text(self.cls):
+            return from_text(self.cls, text)
+        # Only without `strict` is the number of an enum's member read from a text.
+        return msgspec.convert(text, self.of, strict=not issubclass(self.cls, Enum))
+
+
+def _members_of(annotation: Any) -> Iterator[_Member]:
+    cls = class_in(annotation)
+    if (cls is Literal and since_of(annotation) > 1) or getattr(cls, "__since__", None):
+        raise TypeError(
+            f"{annotation!r} gains members, so it cannot share a union with other scalars; "
+            "give those a field of their own"
+        )
+    for each in text_classes_of(cls) or (str if cls is Literal else cls,):
+        yield _Member(each, annotation)
+
+
+class TextForm:
+    """The conversion between the values of some textual `members` and their texts."""
+
+    def __init__(self, members: Iterable[Any]) -> None:
+        found = [each for member in members for each in _members_of(member)]
+        self._members: Final = sorted(found, key=lambda it: it.rank)
+        self._by_class: Final = {each.cls: each for each in self._members}
+        self._secrets: Final = [each for each in self._members if is_secret(each.cls)]
+        self.is_union: Final = len(self._by_class) > 1
+        self._is_clock: Final = not self.is_union and self._members[0].cls in (datetime, time)
+        #: The classes of the values that it writes.
+        self.classes: Final = frozenset(self._by_class)
+
+    def describe(self) -> str:
+        """Return the label of the texts in a schema. It must never change."""
+        return f"text({' '.join(sorted(each.describe() for each in self._members))})"
+
+    def write(self, value: Any) -> Any:
+        """Return what msgspec encodes for a value of one of `classes`, or for a text of one."""
+        if self._is_clock and value.__class__ is not str:
+            return write_clock(value) if is_changed_by_msgspec(value) else value
+        if (member := self._by_class.get(value.__class__)) is None:
+            value = self.read(value)  # Otherwise a text that was passed for a secret had no label.
+            member = self._by_class[value.__class__]
+        if self.is_union:
+            return member.label + member.write(value)
+        return write_clock(value) if self._is_clock else labelled_text(value)
+
+    def read(self, text: str) -> Any:
+        """Return the value of a text, or raise `ValueError`."""
+        members = self._members
+        if self.is_union and (named := [it for it in members if text.startswith(it.label)]):
+            members, text = named, text.removeprefix(named[0].label)
+        elif self._secrets and text.startswith(_SECRET_LABEL):
+            members, text = self._secrets, text.removeprefix(_SECRET_LABEL)
+        if len(members) == 1:
+            return members[0].read(text)
+        for member in members:
+            with suppress(ValueError):
+                return member.read(text)
+        raise ValueError(f"the text is no {' or '.join(it.cls.__name__ for it in members)}")
+
+    def read_timestamp(self, timestamp: Ext) -> Any:
+        """Return the `datetime` of a MessagePack timestamp, or raise `ValueError`."""
+        return msgspec.msgpack.decode(
+            msgspec.msgpack.encode(timestamp), type=self._by_class[datetime].of
+        )

@@ -1,0 +1,73 @@
+"""Commands and events with times, beside mosaik 0.10.0. The bytes here were recorded from that release."""
+
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+import pytest
+
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.machines.protocol.state_machine import internals_of
+from mosaik.machines.values.event_codec import encode_event_value
+from tests.machines.values.bookings import COMMANDS, OFFSET, REPEATED, Calendar, Slot
+
+KEY_HASH: Final = "5cbcb0cee824b91866cd67f57a6643dd"
+FINGERPRINTS: Final = {
+    "utc": "4555915732d7f66b",
+    "naive": "847f299299b08641",
+    "offset": "4555915732d7f66b",
+    "zone": "1160ca9052e597ba",
+    "nested": "16d98b344724e4d6",
+}
+UTC_COMMAND: Final = "83a140a4626f6f6ba46e616d65a161a26174d6ff69a36c68"
+SCHEMA: Final = {
+    "book": "record with @='book'",
+    "book.at": "datetime",
+    "book.name": "str",
+    "book_later": "record with @='book_later'",
+    "book_later.after": "float",
+    "book_later.at": "datetime",
+    "book_later.name": "str",
+    "plan": "record with @='plan'",
+    "plan.daily": "time",
+    "plan.days": "set",
+    "plan.days[item]": "datetime",
+    "plan.meeting": "model",
+    "plan.meeting.at": "datetime",
+    "plan.meeting.title": "str",
+    "plan.notes": "map",
+    "plan.notes[key]": "str",
+    "plan.notes[value]": "any",
+    "plan.slot": "record",
+    "plan.slot.end": 'datetime{"tz":true} | null',
+    "plan.slot.start": "datetime",
+}
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_fingerprint_matches_the_stored_key(name: str) -> None:
+    codec = CommandCodec(Calendar())
+    key = codec.encode_key("k", codec.encode_checked(COMMANDS[name]))
+    assert key.hex() == KEY_HASH + FINGERPRINTS[name]
+
+
+def test_schema_and_a_command_in_utc_are_as_recorded() -> None:
+    assert internals_of(Calendar()).schema(1) == SCHEMA
+    assert CommandCodec(Calendar()).encode_checked(COMMANDS["utc"]).hex() == UTC_COMMAND
+
+
+def test_plain_decoder_reads_the_instant_of_an_argument_with_a_zone() -> None:
+    class Book(msgspec.Struct, tag="book", tag_field="@", forbid_unknown_fields=True):
+        name: str
+        at: datetime
+
+    payload = CommandCodec(Calendar()).encode_checked(COMMANDS["zone"])
+    assert msgspec.msgpack.decode(payload, type=Book).at.timestamp() == REPEATED.timestamp()
+
+
+@pytest.mark.parametrize(("value", "of"), [({"at": [OFFSET]}, Any), (Slot(OFFSET, REPEATED), Slot)])
+def test_plain_decoder_reads_an_event_as_it_did(value: Any, of: Any) -> None:
+    before, now = msgspec.msgpack.encode(value), encode_event_value(value)
+    assert repr(msgspec.msgpack.decode(now, type=of)) == repr(
+        msgspec.msgpack.decode(before, type=of)
+    )
