@@ -60,6 +60,7 @@ class Step(NamedTuple):
 _IN_TWO_ROWS: Final = "one object is in both"
 _NOT_UNDONE: Final = "cannot be undone"
 _BY_THREAD: Final = "another thread"
+_OUTSIDE_ROWS: Final = ".serial "
 
 STEPS: Final = (
     # Rows and the objects in them
@@ -112,6 +113,9 @@ STEPS: Final = (
     Step("self.gauges[{k}] = Gauge({n})"),
     Step("self.gauge.level += {n}", _NOT_UNDONE),
     Step("for each in self.gauges.values(): each.level += 1", _NOT_UNDONE),
+    # State outside the rows
+    Step("self.serial += 1", _OUTSIDE_ROWS),
+    Step("vars(self)['serial'] = {n}", _OUTSIDE_ROWS),
     # Threads
     Step("on_thread(lambda: self.tags.add({n}))", _BY_THREAD),
     Step(
@@ -134,6 +138,9 @@ def generate(rng: Random, refusals: set[str], depth: int = 0) -> Program:
         step = rng.choice(STEPS)
         # It depends on what the command has written before, which another thread cannot see.
         if step.refusal == _BY_THREAD and (depth or program):
+            continue
+        # It is always refused, so at any position it would spoil too many programs.
+        if step.refusal == _OUTSIDE_ROWS and (depth or program):
             continue
         refusals.add(step.refusal)
         program.append(step.source.format(k=rng.randrange(4), n=rng.randrange(1, 10_000)))
@@ -185,7 +192,8 @@ def describe_error(error: Exception) -> str:
 
 def _describe(self: Any) -> str:
     state = {name: getattr(self, name) for name in get_annotations(Ledger)}
-    return repr(state | {"tags": sorted(self.tags), "events": self.event_revision})
+    state |= {"tags": sorted(self.tags), "events": self.event_revision, "serial": self.serial}
+    return repr(state)
 
 
 class Ledger(Machine, name="ledger"):
@@ -201,6 +209,7 @@ class Ledger(Machine, name="ledger"):
     counts: Counter[int] = Counter()
     gauge: Gauge = Gauge(0)
     gauges: dict[int, Gauge] = {}
+    serial = 0  # a setting
 
     @command
     def run(self, program: Program, held: Account | None = None) -> list[str]:
@@ -232,7 +241,7 @@ class Model:
     def __init__(self) -> None:
         for name in get_annotations(Ledger):
             setattr(self, name, copy.deepcopy(_DEFAULTS[name]))
-        self.event_revision = 0
+        self.event_revision = self.serial = 0
         self.timers: set[str] = set()
 
     def run(self, program: Program, held: Account | None = None) -> list[str]:

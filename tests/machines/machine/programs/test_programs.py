@@ -3,12 +3,14 @@
 from collections import Counter
 from random import Random
 from typing import Any, Final
+from unittest.mock import Mock
 
 import pytest
 
-from mosaik import Rejected
+from mosaik import Machine, Rejected
 from mosaik.errors import CommandFailed
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.machine.views.savepoint import Savepoint
@@ -22,7 +24,7 @@ from tests.machines.machine.programs.steps import (
     describe_error,
     generate,
 )
-from tests.planting import Change, Patches, replaces, skips
+from tests.planting import Change, Patches, replaces, returns, skips
 
 _PROGRAMS_PER_LEADER: Final = 25
 
@@ -107,6 +109,10 @@ def _trust_a_hash(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(shape_of(Gauge), "may_change", False)
 
 
+def _allow_assigned_settings(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Machine, "_Machine__require_assignable", Mock())
+
+
 def _export_applied(self: Runner, name: str) -> Any:
     return self._peek(name)
 
@@ -115,6 +121,8 @@ BUGS: Final[dict[str, Change]] = {
     "a copy of the machine has the applied state": replaces(Runner.export, _export_applied),
     "a value with a hash is shared": Patches(_trust_a_hash),
     "the write of another thread vanishes": skips(Access.require_nothing_lost),
+    "a command assigns a setting": Patches(_allow_assigned_settings),
+    "a command writes to the instance's dict": returns(SettingsGuard.undo, []),
     "a caught error keeps its changes": skips(Savepoint.undo),
     "a caught error keeps changes in place": skips(Savepoint.watch),
     "a caught error keeps its rows": skips(Elements._reverse_write),
