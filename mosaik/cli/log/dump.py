@@ -137,9 +137,8 @@ def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
         if (record := machine_record_of(item)) is not None:
             return {**fields, "payload": {"version": record.version, "schema": dict(record.schema)}}
         if item.kind is EntryKind.MIGRATION:
-            return (
-                fields  # Its rows may hold secrets. The entry that completes it shows them decoded.
-            )
+            # Its rows may hold secrets. The entry that completes it shows them decoded.
+            return fields
         if (header := item.session) is not None:
             fields["session"] = {
                 **header._asdict(),

@@ -292,9 +292,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         transaction, context = self.__require_command("schedule()"), self.context
         # The copy has real containers in place of views.
         encoded = self.__definition.encode_scheduled(copy_value(command), context.version)
-        transaction.timers_to_change(check_timer_key(key)).start(
-            key, encoded, context.time_ms, after
-        )
+        timers = transaction.timers_to_change(check_timer_key(key))
+        timers.start(key, encoded, context.time_ms, after)
 
     def cancel(self, key: str) -> None:
         """From a command, remove the timer with this key if there is one. See `schedule`.

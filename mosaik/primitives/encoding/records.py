@@ -276,9 +276,8 @@ def build_model(
             "__pydantic_private__": None,
         }
     )
-    if (
-        extra is not None
-    ):  # If the class declares this attribute, it is in the dict that was just replaced.
+    if extra is not None:
+        # If the class declares this attribute, it is in the dict that was just replaced.
         object.__setattr__(model, "__pydantic_extra__", extra)
     return model
 

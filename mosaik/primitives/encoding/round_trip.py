@@ -98,9 +98,8 @@ def _same_content(sent: Any, received: Any) -> bool:
     if (converter := CONVERTERS.get(_class(sent))) is not None:
         return converter.encode(sent) == converter.encode(received)
     if isinstance(sent, datetime) and sent.tzinfo and received.tzinfo:
-        return bool(
-            sent.astimezone(UTC) == received.astimezone(UTC)
-        )  # an ambiguous local time equals no UTC time
+        # An ambiguous local time equals no UTC time.
+        return bool(sent.astimezone(UTC) == received.astimezone(UTC))
     if is_text_class(_class(sent)):
         return False
     return msgspec.msgpack.encode(sent, enc_hook=bytes) == msgspec.msgpack.encode(

@@ -18,9 +18,10 @@ An attrs class gets a stand-in for the same reason, and because msgspec would dr
 The arguments of a `Machine` are decoded for one run on one node, so they may have more types than a command
 that every replica must read alike. They are marked by `extended`. In such a type:
 
-* Scalars that msgspec lacks, or cannot tell apart, become a `str` with a `TextForm`. * A `Sequence` becomes
-a list or a `TupleBox`, and Pydantic's `JsonValue` becomes `Any`, which is then checked. * The stand-in of a
-model with ``extra="allow"`` has one more field for the extra ones.
+* Scalars that msgspec lacks, or cannot tell apart, become a `str` with a `TextForm`.
+* A `Sequence` becomes a list or a `TupleBox`, and Pydantic's `JsonValue` becomes `Any`, which is then
+  checked.
+* The stand-in of a model with ``extra="allow"`` has one more field for the extra ones.
 
 With ``zones``, a `datetime` or a `time` gets a `TextForm` too. Both wire types accept the same bytes. The one
 without is faster and describes the schema, and the other is needed only to write a zone and to read one.

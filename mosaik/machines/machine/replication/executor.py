@@ -1,6 +1,6 @@
 """Applying the logged effects of a `Machine`. It runs no code of the application and decodes no class."""
 
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from msgspec.structs import replace
 
@@ -86,7 +86,7 @@ class EffectsExecutor(ReplicaExecutor):
         results: list[Any] = []
         for index, command in enumerate(commands, entries.first):
             at = index - self._first
-            effects = decode_effects(self._effects[at] or self._refuse_missing(index))
+            effects = decode_effects(self._effects[at] or _refuse_missing(index))
             result: Any = effects.result
             self._outcomes[at] = name_in(command), _OUTCOMES[effects.status]
             if effects.status is CommandStatus.TOO_NEW:
@@ -103,5 +103,6 @@ class EffectsExecutor(ReplicaExecutor):
                 break
         return results
 
-    def _refuse_missing(self, index: int) -> bytes:
-        raise InternalError(f"the leader did not run the command at index {index}")
+
+def _refuse_missing(index: int) -> NoReturn:
+    raise InternalError(f"the leader did not run the command at index {index}")
