@@ -1,6 +1,6 @@
 """An embedded Raft library with pluggable log storage.
 
-The package has three rings, and the first imports nothing from the other two:
+The package has three rings, and with two exceptions the first imports nothing from the others:
 
 * **The core** replicates a `StateMachine`: `network`, `groups`, `consensus`, `storage`, `machines.protocol`,
   `transport`, `discovery` and `tickets`.
@@ -8,7 +8,7 @@ The package has three rings, and the first imports nothing from the other two:
 * **Built on the core** are `Machine` (`machines.machine`, `state`), `KeyValue` (`machines.key_value`,
   `coordination`, `etcd`), `collections`, `streams`, `monitoring` and `blocking`.
 
-docs/explanation/architecture.md has a picture, and the few exceptions.
+docs/explanation/architecture.md has a picture, and the exceptions. docs/glossary.md defines the terms.
 
 The names below, except the errors, are imported on first use, so that `import mosaik` is fast.
 """

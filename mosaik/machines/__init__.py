@@ -1,7 +1,8 @@
 """State machines: the protocol, `Machine`, and the built-in machines.
 
 * `protocol/` has `StateMachine`, which is all that a group needs. `values/` copies and encodes its results.
-* `machine/` has `Machine`: a plain class whose effects are replicated. It is built on the protocol.
+* `machine/` has `Machine`: a plain class whose commands run on the leader alone. The log holds their
+  *effects*, which is what they changed. It is built on the protocol.
 * `counter`, `map`, `noop` and `key_value/` are the built-in machines. Each is an ordinary `StateMachine`.
 
 `Machine` and `KeyValue` are imported on first use, so that a group without them does not load them.

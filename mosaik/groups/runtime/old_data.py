@@ -24,9 +24,10 @@ from mosaik.primitives.machine_record import ROW_SCHEMA
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
 _STEPS: Final = (
-    "Only mosaik 0.10.0 converts that, and it was not changed. Run all members of the group with 0.10.0 "
-    "until it has a leader, run `mosaik snapshot`, and then install this release. A backup must be "
-    'restored with 0.10.0 first. See "Upgrade from 0.9" in the documentation'
+    "Nothing was changed. Only mosaik 0.10.0 converts such data, and it may need a snapshot that you "
+    'take under 0.9 first, so follow "Upgrade from 0.9" in the documentation. Its last step with '
+    "0.10.0 is to run `mosaik snapshot` and make a new backup. For a backup, start at the section "
+    '"Older backups"'
 )
 
 
