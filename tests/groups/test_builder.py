@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Sequence
+from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
@@ -193,7 +194,7 @@ async def test_join_refuses_unencodable_command_type(node: FakeNode) -> None:
 class Tree(msgspec.Struct):
     """A recursive type with a field that cannot be encoded."""
 
-    place: Path
+    share: Fraction
     branches: list[Tree] = []
 
 
@@ -207,7 +208,7 @@ async def test_join_refuses_nested_unencodable_field(node: FakeNode, what: str) 
     setattr(Odd, f"{what}_type", dict[str, tuple[Tree, ...]])
     with pytest.raises(
         CodecError,
-        match=rf"the {what} type of Odd: at \S+\.place: pathlib\.Path .* the text, number",
+        match=rf"the {what} type of Odd: at \S+\.share: fractions\.Fraction .* the text, number",
     ):
         node.groups.with_key(KEY).with_state_machine(Odd()).join()
 
