@@ -17,18 +17,22 @@ def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
     try:
         machine: object = getattr(import_module(module), attribute)()
     except (ImportError, AttributeError, TypeError, ValueError) as error:
-        # A missing submodule, as in "orders.py:Orders", suggests a malformed name rather than a wrong path.
-        prefix = f"{module.partition('.')[0]}."
-        missing = isinstance(error, ModuleNotFoundError) and not str(error.name).startswith(prefix)
-        remedy = (
-            "start the node in that module's directory, or set PYTHONPATH"
-            if missing and attribute
-            else "write it as package.module:name, where name can be called without arguments"
-        )
+        remedy = _remedy(error, module, attribute)
         raise ConfigError(f"cannot create the state machine {name!r}: {error}; {remedy}") from error
     if not _is_machine(machine):
         raise ConfigError(f"{name!r} returned a {type(machine).__name__}, not a StateMachine")
     return machine
+
+
+def _remedy(error: Exception, module: str, attribute: str) -> str:
+    if attribute and isinstance(error, ImportError):
+        is_missing = isinstance(error, ModuleNotFoundError)
+        if is_missing and error.name == module.partition(".")[0]:
+            return "start the node in that module's directory, or set PYTHONPATH"
+        # A missing submodule, as in "orders.py:Orders", suggests a malformed name.
+        if not (is_missing and f"{module}.".startswith(f"{error.name}.")):
+            return "correct that import in the application, or install what it needs"
+    return "write it as package.module:name, where name can be called without arguments"
 
 
 def _is_machine(value: object) -> TypeGuard[StateMachine[Any, Any, Any]]:
