@@ -68,7 +68,11 @@ class MachineHarness(Generic[C, Q, R]):
 
     def _load(self, factory: _Factory) -> None:
         if not callable(factory):
-            raise ConfigError(f"pass the class {type(factory).__name__}, not an instance of it")
+            name = type(factory).__name__
+            raise ConfigError(
+                f"pass the class {name}, not an instance of it. If it takes arguments, pass a "
+                f"function, such as `lambda: {name}(...)`"
+            )
         self._factory = factory
         self._isolated = Isolation().run
         self.machine: Any = factory()
@@ -116,9 +120,13 @@ class MachineHarness(Generic[C, Q, R]):
             return self._isolated(self._runner.execute, self._decode(payload), context)
         except Exception as error:  # Application code may raise anything.
             if not isinstance(error, Rejected):
+                outcome = (
+                    f"the timer {command.key!r} would change nothing, and be tried again"
+                    if isinstance(command, FireTimer)
+                    else f"{preview(command)} would raise CommandFailed and change nothing"
+                )
                 error.add_note(
-                    f"In a group, {preview(command)} would raise CommandFailed and change nothing. "
-                    "To refuse a command, raise mosaik.Rejected."
+                    f"In a group, {outcome}. To refuse a command, raise mosaik.Rejected."
                 )
             raise
 

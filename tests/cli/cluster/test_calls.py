@@ -120,6 +120,13 @@ async def test_calls_take_typed_arguments_and_print_json(run: Run) -> None:
     assert "64 hexadecimal digits" in await run("query", "weigh", malformed, status=2)
 
 
+async def test_execute_of_a_failing_command_says_that_it_had_no_effect(run: Run) -> None:
+    printed = await run("execute", "buy", '{"order": {"count": 1}, "price": "sNaN"}', status=1)
+    assert "buy failed on the leader" in printed
+    assert "had no effect: InvalidOperation" in printed
+    assert json.loads(await run("query", "history")) == []
+
+
 async def test_execute_with_the_same_idempotency_key_applies_once(run: Run) -> None:
     arguments = json.dumps({"order": {"count": 2, "id": str(uuid4())}})
     for _ in range(2):

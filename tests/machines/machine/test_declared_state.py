@@ -220,5 +220,5 @@ def test_harness_given_an_instance_raises_with_remedy() -> None:
         def clear(self) -> None: ...
 
     instance: Any = Cart()
-    with pytest.raises(ConfigError, match="pass the class Cart"):
+    with pytest.raises(ConfigError, match=r"pass the class Cart.*lambda: Cart\("):
         MachineHarness(instance)

@@ -11,7 +11,7 @@ import functools
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from pathlib import Path
+from fractions import Fraction
 from typing import Annotated, Any, ClassVar, Final
 
 import attrs
@@ -358,8 +358,8 @@ BAD_BODIES: Final = {
     "@functools.cached_property\ndef f(self): ...": r"Bad\.f caches.*plain property",
     "@functools.cache\ndef f(self): ...": r"Bad\.f caches",
     "@property\n@functools.lru_cache(1)\ndef f(self): ...": r"Bad\.f caches",
-    "@command\ndef f(self, p: Path) -> None: ...": r"Bad\.f, argument 'p'.*Path cannot be encoded",
-    "@command\ndef f(self) -> Path: ...": r"Bad\.f, result.*Path cannot be saved",
+    "@command\ndef f(self, p: Fraction) -> None: ...": r"Bad\.f, argument 'p'.*Fraction cannot be encoded",
+    "@command\ndef f(self) -> Fraction: ...": r"Bad\.f, result.*Fraction cannot be saved",
     "@command\ndef f(self, x: Missing) -> None: ...": r"Bad\.f.*Missing.*above the machine",
     "@command\ndef f(self, x) -> None: ...": r"Bad\.f, argument 'x': annotate",
     "@command\ndef f(self): ...": r"Bad\.f: annotate the result",
@@ -379,7 +379,8 @@ BAD_BODIES: Final = {
     "items = {}": r"Bad\.items is not declared",
     "items: list[int]": r"Bad\.items has no default",
     "items: list[int] = ['a']": r"Bad\.items: the default is not",
-    "items: list[Path] = []": r"Bad\.items.*Path cannot be saved",
+    "items: list[Fraction] = []": r"Bad\.items.*Fraction cannot be saved",
+    "rate: Fraction = Fraction()": r"Bad\.rate.*Fraction cannot be saved.*`rate: Local",
 }
 
 
@@ -388,7 +389,7 @@ BAD_BODIES: Final = {
 def test_invalid_declaration_fails_when_the_class_is_defined(body: str) -> None:
     source = "class Bad(Seats, version=2):\n    " + body.replace("\n", "\n    ")
     with pytest.raises(ConfigError, match=BAD_BODIES[body]):
-        exec(source, {**globals(), "Path": Path})
+        exec(source, {**globals(), "Fraction": Fraction})
 
 
 def test_machine_without_a_name_cannot_be_instantiated() -> None:

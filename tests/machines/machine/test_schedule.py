@@ -111,6 +111,14 @@ def test_failed_timer_is_tried_again_with_a_growing_capped_delay() -> None:
     assert harness.query(Bell.heard()) == [("b", 1000)]
 
 
+def test_harness_notes_that_a_failed_timer_would_be_tried_again() -> None:
+    harness = bell()
+    harness.execute(Bell.set("a", 1, "fail"))
+    with pytest.raises(KeyError) as raised:
+        harness.advance(1)
+    assert "the timer 'a' would change nothing, and be tried again" in raised.value.__notes__[0]
+
+
 def test_timer_that_could_not_be_logged_again_is_refused() -> None:
     with pytest.raises(ConfigError, match="more than 15 MiB"):
         schedule.TimerChanges(Rows()).start("a", bytes(schedule.MAX_TIMER_COMMAND + 1), 0, 1)

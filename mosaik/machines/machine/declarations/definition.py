@@ -34,7 +34,7 @@ from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
-from mosaik.primitives.encoding.records import NEVER, retired_of
+from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
@@ -280,7 +280,7 @@ class Definition:
                         "it as Final if it is a setting that __init__ assigns, or as Local if it "
                         "belongs to this process"
                     )
-                require_supported(of, where, require_storable_state)
+                _require_state(of, where, name)
                 if any(has_local_mark(part) for _, part in annotations_within(of)):
                     raise ConfigError(
                         f"{where} is state, so no part of it can be Local. Give that part an "
@@ -291,6 +291,20 @@ class Definition:
                     default = default.default
                 attributes[name] = Attribute(where, of, default)
         return attributes
+
+
+def _require_state(of: Any, where: str, name: str) -> None:
+    """Raise `ConfigError` unless an attribute of this type can be saved."""
+    try:
+        require_supported(of, where, require_storable_state)
+    except ConfigError as error:
+        if not isinstance(of, type) or is_record(of):
+            raise
+        # An annotated logger, metric or generator of ids was hardly meant to be saved as it is.
+        raise ConfigError(
+            f"{error}. For ids, use an int. Mark what belongs to this process, such as a metric or "
+            f"a logger, as `{name}: Local[TYPE]`"
+        ) from None
 
 
 def _is_constant(annotation: Any) -> bool:
