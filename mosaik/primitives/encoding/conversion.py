@@ -57,6 +57,7 @@ from mosaik.primitives.encoding.wire_type import (
     UNSET_FIELDS,
     TupleBox,
     allows_extra,
+    has_enum_values,
 )
 
 Convert = Callable[[Any], Any]
@@ -327,7 +328,7 @@ class _FromWire(_Converter):
         optional = [field for field in fields_of(cls) if field.has_default]
         model, is_object = is_model(cls), is_object_class(cls)
         has_extra = allows_extra(cls)
-        has_enum_values = model and cls.model_config.get("use_enum_values")
+        uses_values = has_enum_values(part.cls)
 
         def convert(stand_in: Any) -> Any:
             values = asdict(stand_in)
@@ -339,7 +340,7 @@ class _FromWire(_Converter):
             if model:
                 unset = [*(values.pop(UNSET_FIELDS) or ()), *(field.name for field in missing)]
                 extra = dict[str, Any](values.pop(EXTRA_FIELDS) or ()) if has_extra else None
-                if has_enum_values:
+                if uses_values:
                     _use_enum_values(cls, values, unset)
                 return build_model(cls, values, values.keys() - unset, extra)
             if is_object:

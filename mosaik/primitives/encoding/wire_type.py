@@ -111,6 +111,11 @@ def original_of(cls: Any) -> Any:
     return getattr(cls, "__stands_for__", cls)
 
 
+def has_enum_values(stand_in: Any) -> bool:
+    """Return True for the stand-in of a model that arrives with the values of its enums' members."""
+    return bool(getattr(stand_in, "__enum_values__", False))
+
+
 def union_member(of: Any, class_name: str) -> Any:
     """Return the dataclass, attrs class or model of a union that has this name, or else the union."""
     for member in union_members(of):
@@ -271,10 +276,12 @@ class _Translator:
                 optional.add(EXTRA_FIELDS)
             fields.append(RecordField(UNSET_FIELDS, tuple[str, ...]))
             optional.add(UNSET_FIELDS)
+        # Any other type is decoded by every replica, which must all get the members that 0.10 gave.
+        has_values = self._is_extended and is_model(cls) and cls.model_config.get("use_enum_values")
         stand_in = self._stand_ins[key] = msgspec.defstruct(
             cls.__name__,
             [(it.name, Any, UNSET) if it.name in optional else (it.name, Any) for it in fields],
-            namespace={"__stands_for__": cls},
+            namespace={"__stands_for__": cls, "__enum_values__": has_values},
             kw_only=True,
             eq=False,  # hashed by identity, so that it can be a key or an item of a set
             forbid_unknown_fields=True,

@@ -21,6 +21,7 @@ import msgspec
 import pydantic
 import pytest
 from pydantic import HttpUrl, JsonValue, SecretBytes, SecretStr
+from typing_extensions import TypedDict
 
 from mosaik import Machine, Since, command, query
 from mosaik.coordination import watch
@@ -30,6 +31,7 @@ from mosaik.machines import register_type
 from mosaik.machines.values.event_codec import EventDecoder, encode_event_value
 from mosaik.machines.values.shapes import shape_of
 from mosaik.primitives.encoding import clocks
+from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.declared_types import require_round_trip
 from mosaik.primitives.encoding.records import FROZEN_DICTS
 from mosaik.primitives.encoding.registered import CONVERTERS
@@ -374,3 +376,19 @@ def test_type_that_every_replica_must_read_alike_is_still_refused(of: Any) -> No
 @pytest.mark.filterwarnings("error")
 def test_check_machine_generates_everyday_types() -> None:
     check_machine(store_of(tuple[Hook, pydantic.IPvAnyAddress, Sequence[Path]]), examples=5)
+
+
+class Coat(TypedDict):
+    color: Color
+
+
+class Wall(pydantic.BaseModel, use_enum_values=True):
+    coat: Coat
+
+
+def test_enum_values_arrive_as_members_where_every_replica_decodes_as_0_10_did() -> None:
+    wall = Wall(coat={"color": Color.RED})
+    codec = Codec[Wall](Wall)
+    assert codec.decode(codec.encode(wall)).coat["color"] is Color.RED
+    store = store_of(Wall)
+    assert MachineHarness(store).execute(store.put("a", wall)) == wall
