@@ -120,6 +120,8 @@ def enum_values(value: Any) -> Any:
         return cls({enum_values(key): enum_values(each) for key, each in value.items()})
     if value.__class__ in _ARRAYS:
         return cls(map(enum_values, value))
+    if tuple in cls.__mro__ and is_record(cls):
+        return cls(*map(enum_values, value))
     return value.value if isinstance(value, Enum) else value
 
 

@@ -13,6 +13,7 @@ import reprlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from enum import Enum
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +23,7 @@ from mosaik.primitives.encoding.records import DICTS, is_object_class, post_init
 from mosaik.primitives.encoding.registered import CONVERTERS
 from mosaik.primitives.encoding.text_classes import is_text_class
 from mosaik.primitives.encoding.type_info import class_of, is_any, members_of
+from mosaik.primitives.encoding.wire_type import has_enum_values
 
 _ANY: Final = inspect.AnyType()
 _ARRAYS: Final = (list, tuple, set, frozenset)
@@ -40,9 +42,18 @@ def hides_changes(part: inspect.Type) -> bool:
 
 
 def describe_loss(
-    sent: Any, received: Any, declared: inspect.Type, path: str = "", *, trust_equality: bool
+    sent: Any,
+    received: Any,
+    declared: inspect.Type,
+    path: str = "",
+    *,
+    trust_equality: bool,
+    in_enum_values: bool = False,
 ) -> str:
-    """Describe the first part of a value that the round trip changed. Return "" if there is none."""
+    """Describe the first part of a value that the round trip changed. Return "" if there is none.
+
+    ``in_enum_values`` is True within a model with ``use_enum_values``.
+    """
     # A class may define an equality that ignores what its subclass adds.
     is_equal = equal(sent, received) and (
         type(sent) is type(received) or not _has_fields(_class(sent))
@@ -50,10 +61,24 @@ def describe_loss(
     if is_equal and trust_equality:
         return ""
     declared = _member(declared, received)
+    if in_enum_values and not is_equal and isinstance(received, Enum):
+        # A dataclass there may hold the member or its value, and both have the same bytes.
+        return (
+            f"at {path.lstrip('.')}, {reprlib.repr(sent)} would arrive as {received}; make the "
+            "dataclass that holds it a model with use_enum_values, or pass the member"
+        )
+    in_enum_values = in_enum_values or has_enum_values(getattr(declared, "cls", None))
     if not is_equal and (problem := _changed(sent, received, declared)):
         return f"at {path.lstrip('.')}, {problem}" if path else problem
     for step, before, after, of in _parts(sent, received, declared):
-        if problem := describe_loss(before, after, of, path + step, trust_equality=trust_equality):
+        if problem := describe_loss(
+            before,
+            after,
+            of,
+            path + step,
+            trust_equality=trust_equality,
+            in_enum_values=in_enum_values,
+        ):
             return problem
     return ""
 

@@ -12,7 +12,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from pathlib import Path, PurePosixPath, PureWindowsPath
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, NamedTuple
 from unittest import mock
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -392,3 +392,28 @@ def test_enum_values_arrive_as_members_where_every_replica_decodes_as_0_10_did()
     assert codec.decode(codec.encode(wall)).coat["color"] is Color.RED
     store = store_of(Wall)
     assert MachineHarness(store).execute(store.put("a", wall)) == wall
+
+
+class Stripe(NamedTuple):
+    color: Color
+
+
+@dataclass
+class Spot:
+    color: Color
+
+
+class Pattern(pydantic.BaseModel, use_enum_values=True):
+    stripe: Stripe
+    spots: list[Spot]
+
+
+def test_enum_values_in_nested_records_arrive_unchanged_or_are_refused() -> None:
+    store = store_of(Pattern)
+    harness: MachineHarness[Any, Any, Any] = MachineHarness(store)
+    # Pydantic leaves an instance of a dataclass as it is, but gives one that it builds the value.
+    pattern = Pattern(stripe=Stripe(Color.RED), spots=[Spot(Color.RED)])
+    assert exactly(harness.execute(store.put("a", pattern))) == exactly(pattern)
+    pattern = Pattern.model_validate({"stripe": ["red"], "spots": [{"color": "red"}]})
+    with pytest.raises(CodecError, match=r"spots\[0\]\.color, 'red' would arrive as Color\.RED"):
+        harness.execute(store.put("a", pattern))
