@@ -388,6 +388,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             retires_commands=True,
             describe_misuse=describe_misuse,
             describe_undecodable=describe_undecodable,
+            reset=self._mosaik_runner.reset,
+            restore=self._mosaik_runner.restore,
         )
 
     def _mosaik_kind(self) -> MachineKind:
@@ -432,7 +434,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         return self._mosaik_runner.query(handler.run, decoded)
 
     def reset(self) -> None:
-        """Give every declared attribute its default, and discard the events and timers."""
+        """Give every declared attribute its default, and discard the events and timers.
+
+        Raises:
+            ConfigError: The instance has joined a group, or a command or query is running.
+        """
+        self.__require_no_replica("reset()")
         self._mosaik_runner.reset()
 
     def snapshot(self) -> Iterable[bytes]:
@@ -440,8 +447,16 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         return self._mosaik_runner.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state. Given an iterator, it leaves any further chunks in it."""
+        """Replace the state. Given an iterator, it leaves any further chunks in it. See `reset`."""
+        self.__require_no_replica("restore()")
         self._mosaik_runner.restore(chunks)
+
+    def __require_no_replica(self, member: str) -> None:
+        if self._mosaik_runner.is_replica:
+            raise ConfigError(
+                f"{type(self).__name__}.{member} would bypass the log, because this instance has "
+                "joined a group. Change the state with a command, or call it on a new instance"
+            )
 
     def state_digest(self) -> Hasher | None:
         """Return a hasher for snapshots, whose bytes depend only on the log."""

@@ -141,6 +141,8 @@ class Internals(NamedTuple):
         retires_commands: True if the code may lack the commands of superseded versions.
         describe_misuse: Returns the remedy for a value that is not the expected `Command` or `Query`, or "".
         describe_undecodable: Returns why a peer's or a client's command could not be decoded.
+        reset: Takes the place of the machine's `reset`, if that refuses callers once it has joined.
+        restore: Likewise for `restore`.
     """
 
     required_version: Callable[[Any], int]
@@ -163,6 +165,8 @@ class Internals(NamedTuple):
     retires_commands: bool = False
     describe_misuse: Callable[[object, type], str] = lambda _request, _expected: ""
     describe_undecodable: Callable[[CodecError], str] = str
+    reset: Callable[[], None] | None = None
+    restore: Callable[[Iterable[bytes]], None] | None = None
 
 
 @lru_cache(maxsize=256)

@@ -43,7 +43,7 @@ from mosaik.groups.runtime.machine.session_table import SessionState, SessionTab
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine
+from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of, protocol_of
@@ -230,7 +230,7 @@ class Applier:
         self.is_prepared = True
         self.is_suspended = False
         with calling(self.machine, "reset", 0):
-            self.isolation.run(self.machine.reset)
+            self.isolation.run(internals_of(self.machine).reset or self.machine.reset)
 
     def stop(self) -> None:
         self.is_stopped = True

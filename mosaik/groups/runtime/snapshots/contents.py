@@ -26,7 +26,7 @@ from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnava
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
 from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import Hasher
+from mosaik.machines.protocol.state_machine import Hasher, internals_of
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -195,7 +195,8 @@ async def restore(
 ) -> Restored:
     """Restore a machine from a verified snapshot. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
-    return await _read(machine, archive, snapshot, lambda chunks: run(machine.restore, chunks))
+    consume = internals_of(machine).restore or machine.restore
+    return await _read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
 
 
 async def _read(

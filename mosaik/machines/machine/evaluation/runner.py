@@ -143,6 +143,8 @@ class Runner:
         self._changing: Final = threading.RLock()
         #: None until the machine has joined.
         self.query_context: Callable[[], ApplyContext] | None = None
+        #: True once a group, and not a test's harness, owns the rows.
+        self.is_replica = False
         self._query_budget: Callable[[], Budget] = Budget
         self.outside = Outside()
         #: For tests: gets a query and the attributes that it modified in vain.

@@ -64,6 +64,7 @@ class EffectsKind:
         query_context: Callable[[], ApplyContext],
     ) -> MachineLeader:
         self._runner.join(query_context, lambda: Budget(port.settings.election_timeout))
+        self._runner.is_replica = True
         return MachineLeader(port, self.machine, self._runner, applier, propose)
 
     def schedule(self) -> _Schedule:

@@ -19,6 +19,7 @@ from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
+from tests.client.member import member
 from tests.machines.machine.evaluation.replicas import Replicas, Scripted
 from tests.machines.machine.programs.steps import Account, Gauge, Ledger, on_thread
 from tests.planting import Change, edits, returns, skips
@@ -193,3 +194,14 @@ def test_results_do_not_share_what_a_frozen_record_caches() -> None:
     replicas.changes(lambda it: it.a.update({1: Text("a b")}))
     replicas.read(lambda it: it.a[1]).words.clear()
     assert replicas.read(lambda it: it.a[1].words) == ["a", "b"]
+
+
+async def test_reset_and_restore_are_refused_on_the_instance_of_a_group() -> None:
+    ledger, empty = Ledger(), [*Ledger().snapshot()]
+    async with member(ledger) as node:
+        await node.group.execute(Ledger.run(["self.journal[0].cents = 7"]))
+        for call in ledger.reset, lambda: ledger.restore(empty):
+            with pytest.raises(ConfigError, match="would bypass the log"):
+                call()
+        assert ledger.journal[0].cents == 7
+        copy.deepcopy(ledger).reset()
