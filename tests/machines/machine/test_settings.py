@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import copy
+import inspect
 import logging
 import math
 import operator
 import pickle
 import random
 import re
+import sys
 import threading
 import types
 from concurrent.futures import ThreadPoolExecutor
@@ -33,6 +35,7 @@ import pydantic
 import pytest
 
 from mosaik import ConfigError, Digest, Index, Local, Machine, Rejected, command, query
+from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.testing import MachineHarness
 from mosaik.testing.checks.digest import digest_of
 
@@ -294,3 +297,23 @@ def test_machine_may_derive_from_a_protocol() -> None:
         def name(self) -> str: ...
 
     assert isinstance(derive(Named)(), Machine)
+
+
+def test_local_attribute_may_be_assigned_by_a_thread_at_any_point_of_a_command() -> None:
+    orders = MachineHarness(Orders)
+    assigned = count(1)
+
+    def interrupt(frame: types.FrameType, _event: str, _argument: object) -> Any:
+        if frame.f_code.co_filename != inspect.getfile(SettingsGuard):
+            return None
+        pool.submit(setattr, orders.machine, "calls", next(assigned)).result()
+        return interrupt
+
+    with ThreadPoolExecutor(1) as pool:
+        previous = sys.gettrace()
+        sys.settrace(interrupt)
+        try:
+            orders.execute(Orders.run("pass"))
+        finally:
+            sys.settrace(previous)
+    assert 0 < orders.machine.calls == next(assigned) - 1

@@ -13,12 +13,16 @@ _MISSING: Final = object()
 
 
 class SettingsGuard:
-    """Detects and undoes what one run assigns in a machine's dict. `declared` names its state."""
+    """Detects and undoes what one run assigns in a machine's dict. `declared` names its state.
 
-    def __init__(self, machine: object, declared: Container[str]) -> None:
+    It ignores the `local` names, which any thread may assign at any time.
+    """
+
+    def __init__(self, machine: object, declared: Container[str], local: Container[str]) -> None:
         self._class_name = type(machine).__name__
         self._entries = machine.__dict__
         self._declared = declared
+        self._local = local
         self._expected: dict[str, Any] = {}
 
     def begin(self) -> None:
@@ -34,7 +38,11 @@ class SettingsGuard:
     def undo(self) -> list[str]:
         """Revert the assignments since `begin`, and return their names."""
         entries, expected = self._entries.copy(), self._expected
-        names = [name for name, it in entries.items() if it is not expected.get(name, _MISSING)]
+        names = [
+            name
+            for name, it in entries.items()
+            if it is not expected.get(name, _MISSING) and name not in self._local
+        ]
         for name in names:
             if name in expected:
                 self._entries[name] = expected[name]
