@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from mosaik.machines.values.classes import Classes, Header, Layout
 from mosaik.machines.values.shapes import FIELDS_SET, STANDARD, TEXT, Names, Shape
-from mosaik.primitives.encoding.text_classes import MASK, SECRET, SECRET_CLASSES
+from mosaik.primitives.encoding.text_classes import MASK, SECRET
 from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
 
 #: These containers sort their keys, which a stand-in does not support.
@@ -118,11 +118,6 @@ class StandIns(Classes):
     def __init__(self, record: MachineRecord) -> None:
         super().__init__((), across_versions=True)
         self._types = dict(record.types)
-
-    def may_hold_secret(self, payload: bytes) -> bool:
-        """Return True if an entry must not be shown as raw bytes. Its rows name a class only by a hash."""
-        is_in_state = any(f"{ROW_SCHEMA}:{name}" in self._types for name in SECRET_CLASSES)
-        return is_in_state or SECRET.encode() in payload
 
     def is_current(self, encoded: bytes) -> bool:
         return True  # Nothing is written back.

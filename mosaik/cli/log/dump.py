@@ -29,7 +29,7 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandSt
 from mosaik.machines.protocol.calls import preview, text_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.stream import Reader, unpack
-from mosaik.primitives.encoding.text_classes import MASK
+from mosaik.primitives.encoding.text_classes import MASK, SECRET
 from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
@@ -150,12 +150,16 @@ def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
             fields["outcome"] = outcome
         return {**fields, "payload": decode_payload(item.payload)}
     except ValueError:
-        return {**fields, "hex": _hex(item, classes)}
+        return {**fields, "hex": _hex(item.payload)}
 
 
-def _hex(entry: Entry[Any], classes: StandIns, count: int | None = None) -> str:
-    """Return the first bytes of a payload in hexadecimal, unless a secret may be among them."""
-    return MASK if classes.may_hold_secret(entry.payload) else entry.payload[:count].hex()
+def _hex(payload: bytes, count: int | None = None) -> str:
+    """Return the first bytes of a payload in hexadecimal, unless a secret is among them."""
+    with suppress(
+        CodecError
+    ):  # Effects are left out, because nothing marks the secrets in their rows.
+        _, payload = split_effects(payload)
+    return MASK if SECRET.encode() in payload else payload[:count].hex()
 
 
 def format_entry(item: Item, classes: StandIns) -> str:
@@ -193,7 +197,7 @@ def format_payload(entry: Entry[Any], limit: int, classes: StandIns = UNRECORDED
             text = str(header)
     except (ValueError, CodecError):
         # Two digits per byte, and just enough to exceed the limit.
-        text = _hex(entry, classes, limit // 2 + 1)
+        text = _hex(payload, limit // 2 + 1)
     if len(text) > limit:
         return f"{text[:limit]}... ({len(payload):,} bytes)"
     return text

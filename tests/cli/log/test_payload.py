@@ -7,11 +7,13 @@ from typing import Any
 
 import msgspec
 import pytest
+from pydantic import SecretStr
 
 from mosaik.cli.log.dump import entry_fields, format_payload
 from mosaik.cli.log.dumped import ChangedRows, DumpedLog
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.session_header import SessionHeader, SessionOp, with_effects, wrap
+from tests.machines.machine.evaluation.replicas import Replicas
 
 COMMAND = msgspec.msgpack.encode(["Insert", "colour", "red"])
 TEXT = '["Insert","colour","red"]'
@@ -63,3 +65,14 @@ def test_entry_with_incomplete_effects_is_dumped_in_hex_without_rows() -> None:
     rows = ChangedRows(DumpedLog(read_nothing, None, read_nothing))
     assert rows.of(broken) is None
     assert format_payload(broken, 200) == entry_fields(broken)["hex"] == broken.payload.hex()
+
+
+def test_entry_without_a_json_form_shows_no_secret_of_its_rows_in_hex() -> None:
+    replicas = Replicas(token=(SecretStr, SecretStr("")))
+    replicas.run(lambda it: setattr(it, "token", SecretStr("first")))
+    # Only the first entry has the header that marks a secret.
+    effects = replicas.run(lambda it: setattr(it, "token", SecretStr("hunter2"))).encoded
+    command = msgspec.msgpack.encode({"@": "rotate", "limit": float("inf")})
+    logged = entry(with_effects(effects, command))
+    assert b"hunter2" in logged.payload
+    assert format_payload(logged, 200) == entry_fields(logged)["hex"] == command.hex()
