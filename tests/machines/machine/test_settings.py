@@ -14,7 +14,7 @@ import sys
 import threading
 import types
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -317,3 +317,13 @@ def test_local_attribute_may_be_assigned_by_a_thread_at_any_point_of_a_command()
         finally:
             sys.settrace(previous)
     assert 0 < orders.machine.calls == next(assigned) - 1
+
+
+@pytest.mark.parametrize(
+    ("decorate", "declare"), [(dataclass, field), (attrs.define(slots=False), attrs.field)]
+)
+def test_settings_may_be_the_fields_of_a_decorated_class(decorate: Any, declare: Any) -> None:
+    cls = decorate(derive(fee=declare(default=1), __annotations__={"fee": "Final[int]"}))
+    assert MachineHarness(partial(cls, fee=3)).machine.fee == 3
+    with pytest.raises(ConfigError, match="holds a list"):
+        cls(fee=[])

@@ -31,6 +31,9 @@ from mosaik.primitives.encoding.records import is_model
 
 #: The classes whose instances need no further look, by top-level package. Names spare the imports.
 _KNOWN: Final = {
+    # A class decorator replaces the declarations of fields, and what it assigns is checked then.
+    "attr": {"_CountingAttr"},
+    "dataclasses": {"Field"},
     "builtins": {"NoneType", "NotImplementedType", "ellipsis", "range", "type", "module"},
     "datetime": {"date", "time", "timedelta", "tzinfo"},
     "decimal": {"Decimal"},
