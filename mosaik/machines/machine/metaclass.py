@@ -43,7 +43,8 @@ def is_internal(name: str) -> bool:
 
 def replaces_method(cls: type, name: str, value: object) -> bool:
     """Return True for an assignment such as that of a test's mock, which is mutable but is no state."""
-    return callable(value) and isroutine(getattr(cls, name, None))
+    # On the class, a command or query reads as the struct of its calls.
+    return callable(value) and isroutine(getattr_static(cls, name, None))
 
 
 def _is_setting(cls: Any, name: str) -> bool:  # pyright: ignore[reportUnusedFunction]  # see above

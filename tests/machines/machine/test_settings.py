@@ -327,3 +327,15 @@ def test_settings_may_be_the_fields_of_a_decorated_class(decorate: Any, declare:
     assert MachineHarness(partial(cls, fee=3)).machine.fee == 3
     with pytest.raises(ConfigError, match="holds a list"):
         cls(fee=[])
+
+
+def test_commands_queries_and_settings_can_be_mocked() -> None:
+    orders = MachineHarness(Orders)
+    call = Orders.run("self.last = self.price(); self.run('1 / 0')")
+    for target in (Orders, orders.machine):
+        with patch.object(target, "price", return_value=7), patch.object(target, "run") as inner:
+            orders.execute(call)
+        assert (orders.machine.last, inner.call_count) == (7, 1)
+    logged = derive(log=logging.getLogger("a"))
+    with patch.object(logged, "log") as log:
+        assert logged().log is log

@@ -52,6 +52,7 @@ _KNOWN: Final = {
     "structlog": {"BoundLoggerBase", "BoundLoggerLazyProxy"},
     "_struct": {"Struct"},
     "types": {"GenericAlias", "UnionType"},
+    "unittest": {"NonCallableMock"},  # Only a test has one.
     "uuid": {"UUID"},
 }
 _SCALARS: Final = (int, float, complex, str, bytes)
