@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from mosaik.machines.values.copying import copy_value
+from mosaik.machines.values.object_state import states_within
 from mosaik.machines.values.sets import StableFrozenSet, StableSet
 from mosaik.machines.values.shapes import STANDARD, Names, Shape
 from mosaik.machines.values.table import Table
@@ -30,6 +31,15 @@ def read_only_copy(value: Any, refusal: Callable[[], Exception]) -> Any:
     shapes[StableSet] = shapes[set]
     shapes[StableFrozenSet] = STANDARD["frozenset"]
     return copy_value(value, shapes)
+
+
+def has_mutable_record(value: Any) -> bool:
+    """Return True if the read-only copy of a value has a part that accepts writes all the same."""
+    shapes = (state.shape for state in states_within(value, {}, None))
+    return any(
+        it is None or ((it.is_mutable or it.may_change) and it.cls not in (*_SUBCLASSES, StableSet))
+        for it in shapes
+    )
 
 
 class _ReadOnly(Shape):

@@ -14,13 +14,12 @@ from functools import partial
 from typing import Any, Final, get_args
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.machine.declarations.immutable import find_mutable
 from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, recorded_schema
 from mosaik.machines.machine.declarations.running import is_running
 from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.keys import has_places
-from mosaik.machines.values.read_only import read_only_copy
+from mosaik.machines.values.read_only import has_mutable_record, read_only_copy
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.stream import Writer, pack
 from mosaik.machines.values.table import Table
@@ -51,7 +50,7 @@ class StateDescriptor:
         if machine is not None:
             return machine._mosaik_runner.get(self._name)
         # A read-only copy cannot refuse a change to a record's field, which a command would expect saved.
-        if is_running() and find_mutable(self.default) is not None:
+        if is_running() and has_mutable_record(self.default):
             raise self._refusal()
         return read_only_copy(self.default, self._refusal)
 

@@ -205,3 +205,12 @@ async def test_reset_and_restore_are_refused_on_the_instance_of_a_group() -> Non
                 call()
         assert ledger.journal[0].cents == 7
         copy.deepcopy(ledger).reset()
+
+
+def test_command_may_read_a_default_on_the_class_unless_a_record_in_it_could_change() -> None:
+    replicas = Replicas(a=(dict[int, list[int]], {1: [2]}), b=(list[Account], [Account()]))
+    replicas.changes("self.a.clear()")
+    replicas.changes(lambda it: setattr(it, "a", copy.deepcopy(it.__class__.a)))
+    assert replicas.machine.a == {1: [2]}
+    for code in ("type(self).a[1].append(3)", "type(self).b[0].cents = 1"):
+        assert "only the default" in str(replicas.run(code).error)
