@@ -53,12 +53,13 @@ class Outside:
 
     def read(self, where: str, peek: Callable[[Callable[[Any], Any]], Any]) -> Any:
         """Return a read-only copy of an attribute. `peek` applies a function to its value."""
-        access = self._run_at_risk()
-        # One copy per attribute and run bounds the memory.
-        if access is not None and where in access.lent:
-            return access.lent[where][0]
+        access, key = self._run_at_risk(), (where, get_ident())
+        # One copy per attribute and thread bounds the memory. A modified one stays, to fail the run.
+        if access is not None and key in access.lent:
+            copy, states = access.lent[key]
+            if not any(each.has_changed() for each in states):
+                return copy
         copy = peek(partial(read_only_copy, refusal=partial(self.write_refusal, where, "modify")))
-        if access is None:
-            return copy
-        states = [*states_within(copy, {}, None)]
-        return access.lent.setdefault(where, (copy, states))[0]
+        if access is not None and key not in access.lent:
+            access.lent[key] = copy, [*states_within(copy, {}, None)]
+        return copy

@@ -57,7 +57,7 @@ class Access:
         self.thread = get_ident()
         self.savepoint: Savepoint | None = None
         self.failure: Exception | None = None
-        self.lent: dict[str, tuple[Any, list[State]]] = {}
+        self.lent: dict[tuple[str, int], tuple[Any, list[State]]] = {}
         #: What describes the row of each object with identity, by the object's `id`.
         self._owners: dict[int, tuple[Callable[[Any], str], Any]] = {}
 
@@ -120,7 +120,7 @@ class Access:
         """Raise if the rows would lack a write, or hold one that had to be undone."""
         if self.failure is not None:
             raise self.failure
-        for where, (_, states) in self.lent.copy().items():
+        for (where, _), (_, states) in self.lent.copy().items():
             if any(each.has_changed() for each in states):
                 raise written_by_thread(f"modified its copy of {where}")
 

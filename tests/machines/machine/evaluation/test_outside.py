@@ -214,3 +214,16 @@ def test_command_may_read_a_default_on_the_class_unless_a_record_in_it_could_cha
     assert replicas.machine.a == {1: [2]}
     for code in ("type(self).a[1].append(3)", "type(self).b[0].cents = 1"):
         assert "only the default" in str(replicas.run(code).error)
+
+
+def test_threads_share_no_copy_while_a_command_runs() -> None:
+    seen: list[int] = []
+
+    def body(machine: Any) -> None:
+        with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+            held = other.submit(lambda: machine.a[1]).result()
+            one.submit(lambda: setattr(machine.a[1], "cents", 9)).result()
+            seen.extend((held.cents, one.submit(lambda: machine.a[1].cents).result()))
+
+    assert "another thread" in str(filled().run(body).error)
+    assert seen == [Account().cents] * 2
