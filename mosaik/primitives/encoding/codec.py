@@ -321,7 +321,8 @@ def _require_no_zone(prepared: Any) -> Any:
     """Refuse a `datetime` that is about to be written as a timestamp, unless it is in UTC."""
 
     def check(part: Any) -> Any:
-        if isinstance(part, datetime) and part.tzinfo and is_changed_by_msgspec(part):
+        is_zoned = isinstance(part, datetime) and part.tzinfo and str(part.tzinfo) != "UTC"
+        if is_zoned and is_changed_by_msgspec(part):
             raise TypeError(
                 f"{part} would arrive in UTC, because no annotation says that it is a datetime; "
                 "declare its type instead of Any, or pass value.astimezone(UTC)"

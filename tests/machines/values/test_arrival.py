@@ -417,3 +417,11 @@ def test_enum_values_in_nested_records_arrive_unchanged_or_are_refused() -> None
     pattern = Pattern.model_validate({"stripe": ["red"], "spots": [{"color": "red"}]})
     with pytest.raises(CodecError, match=r"spots\[0\]\.color, 'red' would arrive as Color\.RED"):
         harness.execute(store.put("a", pattern))
+
+
+def test_datetime_of_type_any_may_be_in_the_zone_that_is_named_utc() -> None:
+    store, at = store_of(Any), OFFSET.astimezone(ZoneInfo("UTC"))
+    harness: MachineHarness[Any, Any, Any] = MachineHarness(store)
+    assert harness.execute(store.put("a", at)) == at
+    with pytest.raises(CodecError, match="would arrive in UTC"):
+        harness.execute(store.put("a", at.astimezone(ZoneInfo("Europe/London"))))
