@@ -155,9 +155,8 @@ def entry_fields(item: Item, classes: StandIns = UNRECORDED) -> dict[str, Any]:
 
 def _hex(payload: bytes, count: int | None = None) -> str:
     """Return the first bytes of a payload in hexadecimal, unless a secret is among them."""
-    with suppress(
-        CodecError
-    ):  # Effects are left out, because nothing marks the secrets in their rows.
+    # Effects are left out, because nothing marks the secrets in their rows.
+    with suppress(CodecError):
         _, payload = split_effects(payload)
     return MASK if SECRET.encode() in payload else payload[:count].hex()
 
