@@ -97,7 +97,7 @@ def back_up_store(
 
 def _warn_if_old(header: LogHeader, files: SnapshotFiles) -> None:
     identity, ref = header.identity, header.snapshot
-    if is_old_log(header.hard_state) or (ref is not None and files.is_old(identity, ref)):
+    if is_old_log(header.hard_state) or (ref is not None and files.is_old(header, ref)):
         warn(f"group {short(identity.group)} has data of mosaik 0.9; restore it with 0.10.0")
 
 

@@ -17,9 +17,14 @@ from mosaik.primitives.ids import short
 from mosaik.storage.backup.format import LogHeader, read_snapshot_chunks
 
 
-def expected_mark(snapshot: SnapshotRef) -> bytes:
-    """Return `Internals.snapshot_mark` without the machine. Only a `Machine` records defaults."""
-    return SNAPSHOT_MARK if snapshot.metadata.machine.defaults else b""
+def expected_mark(snapshot: SnapshotRef, recorded: SnapshotRef | None = None) -> bytes:
+    """Return `Internals.snapshot_mark` without the machine. ``recorded`` is the log's own snapshot.
+
+    Only a `Machine` records defaults. If it has no attributes, only the row schema in a later snapshot
+    tells it from a `StateMachine`. Without one, the tools pass the old snapshot on, and a node refuses it.
+    """
+    has_rows = recorded is not None and not may_be_old(recorded)
+    return SNAPSHOT_MARK if has_rows or snapshot.metadata.machine.defaults else b""
 
 
 def refuse_old_log(group: bytes, hard_state: HardState) -> None:

@@ -101,7 +101,7 @@ class _LogRepair:
         self._files = search_snapshots(url, snapshots, log, engine.keys)
         self._snapshot_problem = self._files.check(log)
         if log.snapshot is not None and not self._snapshot_problem:
-            self._files.refuse_old(identity, log.snapshot)
+            self._files.refuse_old(log, log.snapshot)
         self._taken = 0
         self._is_fenced = bool(log.hard_state.fenced)
 
@@ -164,8 +164,9 @@ class _LogRepair:
 
     @cached_property
     def _snapshots(self) -> list[SnapshotRef]:
+        log = inspect_log(self._engine, self._group).log
         valid = self._files.list_valid(self._identity)
-        return [ref for ref in valid if not self._files.is_old(self._identity, ref)]
+        return [ref for ref in valid if not self._files.is_old(log, ref)]
 
     def _scan(self) -> list[Finding]:
         inspected = inspect_log(self._engine, self._group)

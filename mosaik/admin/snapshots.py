@@ -25,7 +25,7 @@ from mosaik.groups.runtime.old_data import is_old_log, is_old_snapshot, old_data
 from mosaik.primitives.encryption import Keys, keys_in_use
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 from mosaik.primitives.ids import short
-from mosaik.storage.backup.format import SNAPSHOT_ERRORS, no_snapshot_error
+from mosaik.storage.backup.format import SNAPSHOT_ERRORS, LogHeader, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.snapshots import open_snapshot_store
@@ -151,7 +151,7 @@ class SnapshotFiles:
         """Like `find_usable`, but raise `StorageMismatch` if that snapshot is of mosaik 0.9."""
         ref = self.find_usable(log)
         if ref is not None:
-            self.refuse_old(log.identity, ref)
+            self.refuse_old(log, ref)
         return ref
 
     def find_oldest(self, log: GroupLog[Any]) -> SnapshotRef | None:
@@ -168,20 +168,19 @@ class SnapshotFiles:
         for ref in self.list_valid(log.identity):
             if not _continues(log, ref):
                 continue
-            if ref == log.snapshot or not self.is_old(log.identity, ref):
+            if ref == log.snapshot or not self.is_old(log, ref):
                 return ref
             warn(f"{name}: mosaik 0.9 wrote {ref.name}, so the history begins at the next snapshot")
         return self.find_usable(log)
 
-    def is_old(self, identity: LogIdentity, ref: SnapshotRef) -> bool:
-        """Return True if only mosaik 0.10.0 can restore this intact snapshot."""
-        return self._run(
-            identity, lambda archive: is_old_snapshot(archive, ref, expected_mark(ref))
-        )
+    def is_old(self, log: GroupLog[Any] | LogHeader, ref: SnapshotRef) -> bool:
+        """Return True if only mosaik 0.10.0 can restore this intact snapshot of a log."""
+        mark = expected_mark(ref, log.snapshot)
+        return self._run(log.identity, lambda archive: is_old_snapshot(archive, ref, mark))
 
-    def refuse_old(self, identity: LogIdentity, ref: SnapshotRef) -> None:
-        if self.is_old(identity, ref):
-            raise old_data_error(f"the snapshot {ref.name} of group {short(identity.group)}")
+    def refuse_old(self, log: GroupLog[Any], ref: SnapshotRef) -> None:
+        if self.is_old(log, ref):
+            raise old_data_error(f"the snapshot {ref.name} of group {short(log.identity.group)}")
 
     def require_writable(self, identity: LogIdentity) -> None:
         """Fail early if the store is unknown or unreachable, or its node could not read new files."""

@@ -19,6 +19,7 @@ from mosaik.admin.force_new.plan import make_plan
 from mosaik.admin.rebind import rebind_store
 from mosaik.admin.repair import repair_stores
 from mosaik.admin.restore import restore_store
+from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.cli import main as mosaik
 from mosaik.errors import NotRetained, StorageMismatch
 from mosaik.groups.runtime import lifecycle
@@ -155,6 +156,25 @@ async def test_history_begins_after_a_retained_old_snapshot_and_says_so(
     await Operator.restore(backup, "sqlite", data_dir="new", new_cluster=True)
     async with running("new", Depot()) as (_, group):
         assert await group.query(Depot.describe()) == state
+
+
+def test_tools_skip_a_retained_old_snapshot_of_a_machine_without_attributes() -> None:
+    snapshots, identity = SnapshotFiles("sqlite", Path("depot")), stored("depot")[0]
+    old, _ = snapshots.list_valid(identity)
+    old_file, new_file = files(Path("depot"))
+    # This is what 0.9 recorded of such a machine, and also of a plain `StateMachine`.
+    record = replace(old.metadata.machine, defaults=(), types=())
+    snapshots.rewrite(identity, old, identity, replace(old.metadata, machine=record))
+    old_file.unlink()
+    _, _, (log,) = back_up_store("sqlite", Path("backup"), data_dir=Path("depot"), history=True)
+    assert log.snapshot is not None
+    assert log.snapshot.last_included.index == NEW_INDEX
+    corrupt(new_file)
+    before = stored("depot")
+    with pytest.raises(StorageMismatch, match=STEPS):
+        copy("depot")
+    repair("depot")
+    assert stored("depot") == before
 
 
 async def test_retained_old_snapshot_is_deleted_once_the_log_is_pruned_beyond_it() -> None:
