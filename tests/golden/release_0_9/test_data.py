@@ -33,6 +33,7 @@ from tests.golden import unpack
 from tests.golden.release_0_9.machines import Depot
 from tests.golden.release_0_9.record import running
 from tests.groups.runtime.snapshots.harness import corrupt, files
+from tests.waiting import until
 
 STEPS = r"written by mosaik 0\.9.*with 0\.10\.0.*`mosaik snapshot`"
 #: A `Machine` and a `Counter` that 0.10.0 never ran, and a `Machine` of which it took no snapshot.
@@ -217,6 +218,7 @@ async def test_member_declines_an_old_snapshot_from_a_peer() -> None:
             await group._running.snapshots.receive(log.snapshot, blocks())
         await group.execute(Depot.add("kiwi"))
         assert not group._running.snapshots.require_inventory().valid
+        await until(lambda: not files(Path("new")))
 
 
 async def test_converted_history_may_hold_old_events_until_it_has_dropped_them() -> None:

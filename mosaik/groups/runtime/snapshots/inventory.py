@@ -240,7 +240,9 @@ class Inventory:
     async def refuse_old(self, snapshot: SnapshotRef) -> None:
         """Raise `StorageMismatch` if mosaik 0.9 took this stored snapshot."""
         if await is_old_snapshot(self.archive, snapshot, self._snapshot_mark):
-            self.has_garbage = True  # It may be a download.
+            # It may be a download, and the first file of its cluster here.
+            self._clusters.add(snapshot.metadata.cluster_id)
+            self.has_garbage = True
             raise old_data_error(f"the snapshot at index {index_of(snapshot)}")
 
     async def _is_continued(self, snapshot: SnapshotRef) -> bool:
