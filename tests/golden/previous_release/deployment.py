@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.commits import wrapper_of
-from mosaik import GroupKey, Operator
+from mosaik import Consistency, GroupKey, Operator
 from mosaik.errors import GroupError
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import Process
@@ -117,7 +117,10 @@ class Deployment:
         await self._assert_states_agree()
         await self._assert_digests_agree()
         for node, release in self._members.items():
-            release.assert_runs_in(await node.query(Ledger.process(), timeout=TIMEOUT))
+            # `ClusterNode.query` speaks only to a node of this release.
+            config = self.cluster.directory / "node-1.toml"
+            async with client.connect(config, "group", node.address) as asking:
+                release.assert_runs_in(await asking.query(Ledger.process(), Consistency.WEAK))
         for process, release in self._clients.items():
             release.assert_runs_in(await process.request("process", timeout=TIMEOUT))
 
