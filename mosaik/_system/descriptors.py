@@ -33,12 +33,12 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet
 
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import ForkSafeLock, around_fork, in_forked_child, notice_fork
 from mosaik._system.gevent import native_rlock, unpatched
 
 #: Held while a socket is created and registered, and during a fork. Do nothing under it that can block.
 #: Reentrant, because a signal handler may fork.
-tracking: Final = native_rlock()
+tracking: Final = ForkSafeLock(native_rlock)
 
 _LISTING: Final = "/dev/fd" if sys.platform == "darwin" else "/proc/self/fd"
 
@@ -68,6 +68,7 @@ def track_socket(descriptor: int) -> None:
 
 def track_files(matches: Callable[[Path], bool]) -> Callable[[], object]:
     """Register all current and future files whose resolved path matches. Return the undo function."""
+    notice_fork()
     key = object()
     _files[key] = matches
     return lambda: _files.pop(key, None)
@@ -137,9 +138,10 @@ def _unshare(loop: Any) -> None:
         with type(poller)() as private:
             os.dup2(private.fileno(), poller.fileno(), inheritable=False)
         # Python 3.11 leaves signals directed at the old socket, whose number is about to be reused.
-        other = signal.set_wakeup_fd(-1)
-        if other != loop._csock.fileno():
-            signal.set_wakeup_fd(other)
+        with suppress(ValueError):  # Only the main thread may change that.
+            other = signal.set_wakeup_fd(-1)
+            if other != loop._csock.fileno():
+                signal.set_wakeup_fd(other)
         loop._close_self_pipe()
         loop._make_self_pipe()
 
@@ -151,7 +153,6 @@ def _before_fork() -> None:
 
 
 def _in_child() -> None:
-    tracking.release()
     inherited, loops = _open_sockets() + _open_files(_files.values()), list(_loops)
     _sockets.clear()
     _files.clear()
@@ -165,4 +166,5 @@ def _in_child() -> None:
         _unshare(loop)
 
 
-register_at_fork(before=_before_fork, after_in_parent=tracking.release, after_in_child=_in_child)
+around_fork(_before_fork, tracking.release)
+in_forked_child(_in_child)

@@ -14,11 +14,10 @@ import sys
 import weakref
 from contextlib import suppress
 from pathlib import Path
-from threading import RLock
 from typing import Final
 
 from mosaik._system.files import open_file, read_at, write_at
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import ForkSafeLock, around_fork, in_forked_child
 from mosaik._system.fs import is_open_at
 
 #: The byte that is locked on Windows. It lies beyond the process id, because a locked byte cannot be read.
@@ -135,17 +134,13 @@ class EngineLock(_Lock):
 _held: Final[weakref.WeakSet[_Lock]] = weakref.WeakSet()
 #: Blocks a fork while `_held` and the descriptors disagree, since the child would keep its copy. It
 #: is reentrant because a finalizer may release a lock at any time.
-_registry_lock: Final = RLock()
+_registry_lock: Final = ForkSafeLock()
 
 
 def _release_in_child() -> None:
-    _registry_lock.release()
     for lock in list(_held):
         lock.release()
 
 
-register_at_fork(
-    before=_registry_lock.acquire,
-    after_in_parent=_registry_lock.release,
-    after_in_child=_release_in_child,
-)
+around_fork(_registry_lock.acquire, _registry_lock.release)
+in_forked_child(_release_in_child)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import in_forked_child, notice_fork
 from mosaik._system.syncs import sync_directory
 
 
@@ -61,6 +61,7 @@ class HeldDirectory:
             self._descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
             self._finalizer = finalizer = weakref.finalize(self, os.close, self._descriptor)
             finalizer.atexit = False  # A node may be closed later in the exit.
+            notice_fork()
             _held_directories.add(self)
 
     def restore(self) -> None:
@@ -87,4 +88,4 @@ def _close_in_child() -> None:
         directory.close()
 
 
-register_at_fork(after_in_child=_close_in_child)
+in_forked_child(_close_in_child)

@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Final
 
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import in_forked_child
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -60,7 +60,7 @@ def reset_signals_after_fork() -> None:
         for signum in (*STOP_SIGNALS, *HANGUP_SIGNALS):
             signal.signal(signum, signal.SIG_DFL)
 
-    register_at_fork(after_in_child=reset)
+    in_forked_child(reset)
 
 
 @contextmanager

@@ -13,7 +13,8 @@ releases what the task acquired.
 *Fork.* A fork first pauses the loop between two callbacks, so that the child inherits no lock that the
 loop's thread holds, for example inside OpenSSL. The child gets a new `LoopThread`. It never runs or frees
 the parent's, because finalizing those tasks would run their cleanup code. `mosaik._system.descriptors`
-takes the parent's sockets away from the child.
+takes the parent's sockets away from the child. A fork that Python does not see has no pause, and the child
+does the rest at its first call; see `mosaik._system.forks`.
 
 *gevent.* The loop's thread is always a native one, and a caller waits without blocking other greenlets.
 See `mosaik._system.gevent`.
@@ -35,7 +36,7 @@ from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from mosaik._system.descriptors import track_loop
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import around_fork, in_forked_child, notice_fork
 from mosaik._system.gevent import Latch, forward_logs, has_gevent, native_rlock, unpatched
 from mosaik._util.loops import LastingExecutor, new_event_loop
 from mosaik.errors import ConfigError, GroupTerminated
@@ -237,6 +238,7 @@ _current = LoopThread()
 
 def current() -> LoopThread:
     """Return this process's loop thread. A forked child has another one than its parent."""
+    notice_fork()
     return _current
 
 
@@ -247,9 +249,6 @@ def _after_fork_in_child() -> None:
     _current = LoopThread()
 
 
-register_at_fork(
-    before=lambda: current().pause(),
-    after_in_parent=lambda: current().resume(),
-    after_in_child=_after_fork_in_child,
-)
+around_fork(lambda: current().pause(), lambda: current().resume())
+in_forked_child(_after_fork_in_child)
 atexit.register(lambda: current().stop())

@@ -38,7 +38,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import ForkSafeLock, in_forked_child
 from mosaik._util.loops import io_executor
 from mosaik.errors import (
     CorruptEntry,
@@ -53,7 +53,6 @@ from mosaik.errors import (
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.run import runs_of
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import MAX_LAG
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.pool import Store
@@ -252,7 +251,7 @@ def _call(loop: asyncio.AbstractEventLoop, calls: list[tuple[Callable[[Any], Non
 workers: Final[dict[int, Worker]] = {}
 _lock: Final = ForkSafeLock()
 # A forked child has none of these threads, and may reuse the ids for other stores.
-register_at_fork(after_in_child=workers.clear)
+in_forked_child(workers.clear)
 
 
 class _OpenAttempt:

@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from mosaik._system.forks import ForkSafeLock
 from mosaik._system.fs import make_directory
 from mosaik._system.paths import from_url_path, to_url_path
 from mosaik._system.sharing import rename_over, when_unused
@@ -24,7 +25,6 @@ from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._system.users import copy_owner, is_root
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable, UnexpectedStore
 from mosaik.storage.contract import LogIdentity
-from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.url import StorageURL
 
 _DIRECTORY: Final = "manifest"

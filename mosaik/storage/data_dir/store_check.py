@@ -32,6 +32,7 @@ from shlex import quote
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from mosaik._system.forks import ForkSafeLock
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -48,7 +49,6 @@ from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_locat
 from mosaik.storage.engine import Probe
 from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import normal_url, open_storage, probe_storage
-from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.format.watermark import Watermark
 from mosaik.storage.store.log import GroupLog, LogHost
 from mosaik.storage.store.pool import Store

@@ -10,22 +10,17 @@ lost. RocksDB waits forever for threads that the fork did not copy.
 A child therefore never frees an engine that was open at the fork. It leaks one reference to each,
 which also keeps the engine's connections, pools and cursors alive. The kernel reclaims them when
 the process ends.
-
-A child must also not wait for a lock that another thread of the parent held at the fork, because
-that thread does not exist in the child. `ForkSafeLock` is reset in the child.
 """
 
 from __future__ import annotations
 
 import ctypes
-import weakref
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
-from threading import RLock
 from typing import Final
 
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import in_forked_child, notice_fork
 from mosaik.storage.engine import Engine
 
 #: The suffixes that engines append to a store's file name for the files that they keep open.
@@ -35,28 +30,9 @@ _SIDECARS: Final = ("", "-wal", "-shm", "-journal", ".wal", ".db")
 _open_engines: Final[dict[int, Engine]] = {}
 
 
-class ForkSafeLock:
-    """A reentrant lock that is unlocked in a forked child."""
-
-    def __init__(self) -> None:
-        self._lock = RLock()
-        _locks.add(self)
-
-    def reset(self) -> None:
-        self._lock = RLock()
-
-    def __enter__(self) -> None:
-        self._lock.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        self._lock.release()
-
-
-_locks: Final[weakref.WeakSet[ForkSafeLock]] = weakref.WeakSet()
-
-
 def register_engine(engine: Engine) -> Engine:
     """Register an open engine so that a forked child never frees it, and return it."""
+    notice_fork()
     _open_engines[id(engine)] = engine
     return engine
 
@@ -91,12 +67,10 @@ def store_file_matcher(
 
 
 def _after_fork_in_child() -> None:
-    for lock in list(_locks):
-        lock.reset()
     for engine in _open_engines.values():
         # Holding the engine in a container is not enough: the interpreter clears those when it
         # exits.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(engine))
 
 
-register_at_fork(after_in_child=_after_fork_in_child)
+in_forked_child(_after_fork_in_child)

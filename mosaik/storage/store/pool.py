@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from threading import Lock
 from typing import Any, Final, TypeVar, overload
 from weakref import WeakValueDictionary
 
 import msgspec
 
-from mosaik._system.forks import register_at_fork
+from mosaik._system.forks import ForkSafeLock, in_forked_child
 from mosaik.errors import ConfigError, StorageClosed, StorageError, StorageLocked
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, LogIdentity
-from mosaik.storage.store.fork_safety import ForkSafeLock
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import mask_option
@@ -39,7 +37,7 @@ _table: Final[dict[str, _PoolEntry]] = {}
 #: One lock per store key, held while that store opens or closes, so that it is not opened twice. A
 #: single lock would let one unresponsive server block all other stores for half a minute.
 _store_locks: Final[WeakValueDictionary[str, ForkSafeLock]] = WeakValueDictionary()
-_lock: Final = Lock()
+_lock: Final = ForkSafeLock()
 
 
 def _store_lock(key: str) -> ForkSafeLock:
@@ -47,16 +45,8 @@ def _store_lock(key: str) -> ForkSafeLock:
         return _store_locks.setdefault(key, ForkSafeLock())
 
 
-def _clear_in_child() -> None:
-    # The parent's stores are not the child's. If the child opens one, it must run into the parent's
-    # file lock.
-    _table.clear()
-    _lock.release()
-
-
-register_at_fork(
-    before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_clear_in_child
-)
+# The parent's stores are not the child's. If the child opens one, it must run into the parent's file lock.
+in_forked_child(_table.clear)
 
 
 def share(

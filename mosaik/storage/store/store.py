@@ -31,6 +31,7 @@ from typing import Any, Final, TypeVar, overload
 
 from msgspec.structs import replace
 
+from mosaik._system.forks import ForkSafeLock
 from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
@@ -53,7 +54,7 @@ from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, HasEpoch
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.file_guard import FileGuard
-from mosaik.storage.store.fork_safety import ForkSafeLock, close_engine
+from mosaik.storage.store.fork_safety import close_engine
 from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
 from mosaik.storage.store.format.sync_failure import SyncFailure
