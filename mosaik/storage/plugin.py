@@ -37,6 +37,7 @@ from mosaik.errors import (
 )
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Engine, Layout, Location, Probe
+from mosaik.storage.extras import driver_remedy
 from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.open import (
@@ -297,7 +298,7 @@ def require_driver(plugin: Plugin[Any], display_url: str) -> Generator[None]:
     try:
         yield
     except ImportError as error:
-        hint = f"; to add it: {plugin.install}" if plugin.install else ""
+        hint = driver_remedy(plugin.scheme, plugin.install)
         raise StorageUnavailable(
             f"the {plugin.scheme} backend needs the module {error.name!r}, which cannot be imported"
             f"{hint}",

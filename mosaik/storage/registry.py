@@ -27,6 +27,7 @@ from mosaik.storage.adapter.plugin import (
     probe_instance,
 )
 from mosaik.storage.engine import Probe
+from mosaik.storage.extras import driver_remedy
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SERVERS, normalize
@@ -295,7 +296,7 @@ def _describe(point: EntryPoint) -> Backend:
         declares = tuple(sorted(plugin.capabilities))
         missing = [name for name in plugin.drivers if not _is_importable(name)]
         if missing:
-            hint = f"; to add it: {plugin.install}" if plugin.install else ""
+            hint = driver_remedy(plugin.scheme, plugin.install)
             problem = f"{', '.join(missing)} cannot be imported{hint}"
     except StorageUnavailable as error:
         problem = str(error)
