@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 import msgspec
 
+from mosaik._util.loops import run_in_thread
 from mosaik._util.validation import check_node_name
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import Discovery, DiscoveryConfig
@@ -339,13 +340,13 @@ class Network:
         if self._running is not None or self._closed:
             raise NetworkError(f"{self!r} was already started; create a new Network")
         async with AsyncExitStack() as undo:
-            tickets = await asyncio.to_thread(
+            tickets = await run_in_thread(
                 _load_tickets, self.config.group, self._allow_group_access
             )
             if not self._encryption_keys and (files := self.config.storage.key_files()):
                 load = partial(read_keys, files, self._allow_group_access)
-                self._encryption_keys = await asyncio.to_thread(load)
-            identity = await asyncio.to_thread(self._open_identity)
+                self._encryption_keys = await run_in_thread(load)
+            identity = await run_in_thread(self._open_identity)
             if identity is not self._identity_argument:
                 undo.callback(identity.close)
             monitoring_address = await self._start_monitoring(undo)
@@ -384,7 +385,7 @@ class Network:
         """Start the monitoring endpoint if it is configured, and return its address."""
         if self._monitoring is None:
             return None
-        await asyncio.to_thread(_import_monitoring_extra)
+        await run_in_thread(_import_monitoring_extra)
         from mosaik.monitoring.server import MonitoringServer
 
         own = [address.rpartition(":")[0] for address in self._advertise]
@@ -396,7 +397,7 @@ class Network:
     async def _start_etcd(self, undo: AsyncExitStack) -> EtcdServer | None:
         if self._etcd is None:
             return None
-        await asyncio.to_thread(_import_extra, "etcd", "the etcd front", "server")
+        await run_in_thread(_import_extra, "etcd", "the etcd front", "server")
         from mosaik.etcd.server import EtcdServer
 
         server = await EtcdServer.start(self._etcd, self.config)

@@ -80,8 +80,10 @@ class Latch:
         self._lock = unpatched(_thread, "allocate_lock")()
         self._lock.acquire()
         self._wake: Callable[[], None] | None = None
+        self.is_set = False
 
     def set(self) -> None:
+        self.is_set = True
         self._lock.release()
         if (wake := self._wake) is not None:
             wake()

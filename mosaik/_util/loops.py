@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import os
 import selectors
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
-from threading import Condition
+from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
-from mosaik._system.gevent import has_gevent, native_rlock, unpatched
+from mosaik._system.gevent import unpatched
+from mosaik._util.threads import LastingExecutor, has_main_thread_ended
 from mosaik.errors import ConfigError
 
 T = TypeVar("T")
@@ -27,7 +27,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create uvloop's event loop if uvloop is installed, and otherwise asyncio's."""
     try:
         import uvloop
-    except ImportError:
+    except (ImportError, RuntimeError):  # It cannot be imported after the main thread has ended.
         return asyncio.SelectorEventLoop(unpatched(selectors, "DefaultSelector")())
     return uvloop.new_event_loop()
 
@@ -67,41 +67,8 @@ async def run_together(coroutines: Iterable[Coroutine[Any, Any, Any]], *, until:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class LastingExecutor(ThreadPoolExecutor):
-    """A thread pool that still works after the main thread has ended.
-
-    Python shuts all pools down at that moment, although other threads may go on using
-    `mosaik.blocking`, and nodes have yet to be closed. Each function then gets a thread of its own.
-    The same holds under gevent, where the pool would start greenlets that never run.
-    """
-
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        try:
-            if not has_gevent():
-                return super().submit(fn, *args, **kwargs)
-        except RuntimeError as error:
-            if "interpreter shutdown" not in str(error):
-                raise
-        future: Future[T] = Future()
-        # Two native threads use the future, so its lock must not be gevent's.
-        future._condition = Condition(native_rlock())
-        future.set_running_or_notify_cancel()
-
-        def run() -> None:
-            try:
-                future.set_result(fn(*args, **kwargs))
-            except BaseException as error:  # noqa: BLE001 - the future delivers it
-                future.set_exception(error)
-
-        try:
-            unpatched(_thread, "start_new_thread")(run, ())
-        except RuntimeError:  # Some versions of Python start no thread during the exit.
-            run()
-        return future
-
-
 def io_executor(resource: Hashable) -> LastingExecutor:
-    """Return the thread pool for one directory or store. Its threads end with the last reference to it.
+    """Return the thread pool for one directory or store.
 
     A volume or a server can hang. That must take no thread from the application or another resource.
     """
@@ -111,20 +78,32 @@ def io_executor(resource: Hashable) -> LastingExecutor:
 
 async def run_io(resource: Hashable, function: Callable[[], T]) -> T:
     """Like `run_in_thread`, for a function that hangs if ``resource`` does."""
-    executor = io_executor(resource)
+    return await asyncio.get_running_loop().run_in_executor(io_executor(resource), function)
+
+
+def start_in_thread(
+    loop: asyncio.AbstractEventLoop, function: Callable[[], T]
+) -> asyncio.Future[T]:
+    """Start a function in the loop's default executor, which the simulator replaces.
+
+    Python's executor refuses work after the main thread has ended. One of mosaik's then takes it.
+    """
     try:
-        return await asyncio.get_running_loop().run_in_executor(executor, function)
-    finally:
-        del executor  # A traceback would keep the threads alive.
+        return loop.run_in_executor(None, function)
+    except RuntimeError:
+        if not has_main_thread_ended():
+            raise
+    return loop.run_in_executor(io_executor(loop), function)
 
 
-async def run_in_thread(function: Callable[[], T]) -> T:
-    """Call a function in the loop's default executor, which the simulator replaces.
+async def run_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Like `asyncio.to_thread`, but this also works after the main thread has ended.
 
     If the caller is cancelled, a function that has started keeps running. Wrap the call in
     `run_to_completion` to wait for it.
     """
-    return await asyncio.get_running_loop().run_in_executor(None, function)
+    bound = partial(copy_context().run, partial(function, *args, **kwargs))
+    return await start_in_thread(asyncio.get_running_loop(), bound)
 
 
 async def run_to_completion(work: Awaitable[T]) -> T:

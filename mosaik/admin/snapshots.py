@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from mosaik._system.paths import from_url_path
+from mosaik._util.threads import LastingExecutor
 from mosaik.admin.old_data import expected_mark
 from mosaik.admin.progress import warn
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
@@ -337,8 +337,7 @@ def run_blocking(function: Callable[[], Awaitable[T]]) -> T:
     except RuntimeError:
         pass
     else:
-        with ThreadPoolExecutor(1) as executor:
-            return executor.submit(asyncio.run, main()).result()
+        return LastingExecutor(1, "mosaik admin").submit(asyncio.run, main()).result()
     return asyncio.run(main())
 
 

@@ -8,6 +8,8 @@ thread. Arguments, results and errors are the same. In addition:
   sides. Nodes, leases and watches stay with the parent; the child gets `ConfigError` or `LeaseLost`.
 * Ctrl-C interrupts a call, and leaves no lock or waiter behind. An interrupted command may still be
   applied.
+* A call ends by its timeout even if the background thread is blocked or has ended. A call without a
+  timeout gives up after that thread has been blocked for 30 seconds.
 * When the interpreter exits, leases are released, and clients and nodes are closed.
 * A call from mosaik's own thread, as from a state machine, raises `ConfigError`.
 """

@@ -9,6 +9,7 @@ from typing import Any, Generic, Self, TypeVar, overload
 from mosaik import client as aio
 from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Executing, call, waits
+from mosaik.blocking.limits import Failure, dial_failure, query_failure
 from mosaik.blocking.loop import current
 from mosaik.config import DEFAULT_GROUP
 from mosaik.groups.credential import Credential
@@ -107,13 +108,16 @@ class Client(Executing[aio.Client[C, Q, R], C, R], Generic[C, Q, R]):
         # A worker may have dropped its privileges, so the child must not read the key files again.
         super().__init__(registered(client), lambda: registered(client._clone()))  # pyright: ignore[reportPrivateUsage]
 
+    def _request_timeout(self, failure: Failure) -> float:
+        return self._unwrap()._timeout  # pyright: ignore[reportPrivateUsage]
+
     peer = Attribute[PeerId]()
     node_name = Attribute[str]()
     member = Attribute[PeerId | None]()
     leader = Attribute[PeerId | None]()
     machine_version = Attribute[int | None]()
-    connect = waits(aio.Client[C, Q, R].connect)
-    read_events = waits(aio.Client[C, Q, R].read_events)
+    connect = waits(aio.Client[C, Q, R].connect, dial_failure)
+    read_events = waits(aio.Client[C, Q, R].read_events, query_failure)
 
     @overload
     def query(
@@ -135,7 +139,10 @@ class Client(Executing[aio.Client[C, Q, R], C, R], Generic[C, Q, R]):
         timeout: Seconds | None = None,
     ) -> Any:
         """Run a read-only query on a member; see `mosaik.Client.query`."""
-        return call(self, lambda client: client.query(query, consistency, timeout=timeout))
+        limit = self._limit(query_failure, timeout, query=query)
+        return call(
+            self, lambda client: client.query(query, consistency, timeout=timeout), limit=limit
+        )
 
     @overload
     def query_at(
@@ -157,12 +164,15 @@ class Client(Executing[aio.Client[C, Q, R], C, R], Generic[C, Q, R]):
         timeout: Seconds | None = None,
     ) -> QueryResultAt[Any]:
         """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
-        return call(self, lambda client: client.query_at(query, consistency, timeout=timeout))
+        limit = self._limit(query_failure, timeout, query=query)
+        return call(
+            self, lambda client: client.query_at(query, consistency, timeout=timeout), limit=limit
+        )
 
     def __enter__(self) -> Self:
         try:
             self.connect()
         except BaseException:
-            self.close()
+            self._close(is_quiet=True)
             raise
         return self

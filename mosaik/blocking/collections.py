@@ -31,6 +31,7 @@ from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, 
 from mosaik import collections as aio
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import Attribute, Closing, Handle, call, read, reads, unwrap, waits
+from mosaik.blocking.limits import Failure, query_failure, write_failure
 from mosaik.blocking.network import Network
 from mosaik.collections import QueueEntry
 from mosaik.collections.replica import table
@@ -58,7 +59,7 @@ def _writes(
     method: Callable[Concatenate[A, Args], Awaitable[T]],
 ) -> Callable[Concatenate[Any, Args], T]:
     """`waits` for a writer, whose class derives from the reader's and so is typed as its handle."""
-    return waits(method)
+    return waits(method, write_failure)
 
 
 # A writer is also a reader, and a `OnceReader` a `CellReader`. The keywords keep the overloads apart.
@@ -131,7 +132,12 @@ class Collection(Closing[A_co]):
 
     name = Attribute[str]()
     version = Attribute[int]()
-    sync = waits(aio.Collection[Any].sync)
+    sync = waits(aio.Collection[Any].sync, query_failure)
+
+    def _request_timeout(self, failure: Failure) -> float | None:
+        if failure is write_failure:
+            return unwrap(self)._timeout
+        return self.group._request_timeout(failure)
 
     @property
     def group(self) -> Group[Any, Any, Any]:
@@ -146,7 +152,7 @@ class Collection(Closing[A_co]):
         return read(self, len)
 
     def _write(self, command: Write[T]) -> T:
-        return call(self, lambda each: each._write(command))  # type: ignore[misc]
+        return call(self, lambda each: each._write(command), limit=self._limit(write_failure))  # type: ignore[misc]
 
 
 class DictReader(Collection[aio.DictReader[K, V]], Mapping[K, V], Generic[K, V]):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
+import time
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Any, Final, Generic, Self, TypeVar, overload
@@ -13,7 +15,9 @@ from mosaik._system.gevent import caller_liveness
 from mosaik.blocking.client import Client
 from mosaik.blocking.group import Group
 from mosaik.blocking.handle import Handle, call, iterate, read, unwrap, waits
+from mosaik.blocking.limits import Failure, Limit, lock_failure, query_failure, write_failure
 from mosaik.blocking.loop import current
+from mosaik.coordination.target import MEMBER_TIMEOUT
 from mosaik.coordination.watching import DEFAULT_TIMEOUT
 from mosaik.errors import LeaseLost
 from mosaik.machines.protocol.events import Event
@@ -21,6 +25,9 @@ from mosaik.machines.protocol.events import Event
 A = TypeVar("A")
 L = TypeVar("L", bound=aio.Lease)
 V = TypeVar("V")
+
+#: Seconds that a release waits for a loop that does not run. The lease then expires by itself.
+_RELEASE_WAIT: Final = 2.0
 
 #: A blocking connection to a group.
 Target = Client[Any, Any, Any] | Group[Any, Any, Any]
@@ -32,14 +39,28 @@ def unwrap_target(target: Target) -> aio.Target:
     return unwrap(handle)
 
 
+class _OnTarget(Handle[A]):
+    """A handle that sends requests to a target, and that a forked child creates again."""
+
+    def __init__(self, target: Target, create: Callable[[aio.Target], A]) -> None:
+        super().__init__(create(unwrap_target(target)), lambda: create(unwrap_target(target)))
+        self._target: Final = target
+
+    def _request_timeout(self, failure: Failure) -> float | None:
+        if isinstance(self._target, Group):
+            return MEMBER_TIMEOUT
+        return self._target._request_timeout(failure)  # pyright: ignore[reportPrivateUsage]
+
+
 class Watch(Handle[aio.Watch[V]], Generic[V]):
     """An endless iterator over events, with the guarantees of `mosaik.coordination.Watch`.
 
     Use it from one thread at a time, in the process that created it.
     """
 
-    def __init__(self, wrapped: aio.Watch[V]) -> None:
+    def __init__(self, wrapped: aio.Watch[V], timeout: float) -> None:
         super().__init__(wrapped)
+        self._next_limit: Final = Limit(None, query_failure, max_silence=timeout)
         #: The step whose outcome the caller has not received. It continues between two calls of
         #: `poll`, so that no event is missed and a lost quorum is still reported.
         self._step: asyncio.Task[Event[V]] | None = None
@@ -67,7 +88,11 @@ class Watch(Handle[aio.Watch[V]], Generic[V]):
             await asyncio.wait([self._step], timeout=timeout)
             return self._step if self._step.done() else None
 
-        step = call(self, wait)
+        limit = self._next_limit if timeout is None else Limit(timeout)
+        try:
+            step = call(self, wait, limit=limit)
+        except TimeoutError:  # The loop does not run, so no event has arrived.
+            return None
         if step is None:
             return None
         self._step = None
@@ -84,7 +109,7 @@ class Watch(Handle[aio.Watch[V]], Generic[V]):
     def __del__(self) -> None:
         step = self._step
         if step is not None and not step.done() and not self._is_inherited:
-            step.get_loop().call_soon_threadsafe(step.cancel)
+            current().call_soon(step.cancel)
 
 
 @overload
@@ -118,7 +143,8 @@ def watch(
 ) -> Watch[Any]:
     """Watch the events that a `Machine` emits; see `mosaik.coordination.watch`."""
     return Watch(
-        aio.watch(unwrap_target(target), key, type=type, exact=exact, since=since, timeout=timeout)
+        aio.watch(unwrap_target(target), key, type=type, exact=exact, since=since, timeout=timeout),
+        timeout,
     )
 
 
@@ -159,15 +185,17 @@ class Lease(Handle[aio.Lease]):
 
     def lost(self, timeout: float | None = None) -> bool:
         """Wait at most ``timeout`` seconds until the lease is lost or released. Return True if it is."""
-        if self.is_held:
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        # No wait outlasts the lease, because a loop that does not run would not report the loss.
+        while (wait := min(self.remaining, deadline - time.monotonic())) > 0:
             with suppress(TimeoutError):
-                call(self, lambda lease: lease.lost(), timeout=timeout)
+                call(self, lambda lease: lease.lost(), timeout=wait)
         return not self.is_held
 
     def release(self) -> None:
         """Stop renewing the lease and end it. Calling this again does nothing."""
         if not self._is_inherited:
-            current().finish(unwrap(self).release)
+            current().finish(unwrap(self).release, _RELEASE_WAIT)
 
     def __enter__(self) -> Self:
         if not self.is_held:
@@ -176,8 +204,11 @@ class Lease(Handle[aio.Lease]):
         return self
 
     def __exit__(self, *exception: Any) -> None:
-        if not self._is_inherited:
-            current().finish(lambda: unwrap(self).__aexit__(*exception))
+        if self._is_inherited:
+            return
+        is_released = current().finish(lambda: unwrap(self).__aexit__(*exception), _RELEASE_WAIT)
+        if not is_released and exception[0] is None:
+            self.check()
 
 
 class LockLease(Lease):
@@ -194,7 +225,11 @@ class LockLease(Lease):
         self.token = wrapped.token
 
 
-def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]]) -> L:
+def _lock_limit(timeout: float | None, ttl: float) -> Limit:
+    return Limit(ttl if timeout == 0 else timeout, lock_failure)
+
+
+def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]], limit: Limit) -> L:
     """Obtain a lease that is released if the caller is interrupted, or when the interpreter exits."""
     is_daemon = threading.current_thread().daemon  # True in a spawned greenlet too.
     is_running = caller_liveness()
@@ -212,43 +247,43 @@ def _acquire(handle: Handle[A], acquire: Callable[[A], Awaitable[L]]) -> L:
         thread.spawn(lease.lost()).add_done_callback(lambda _: thread.at_exit.pop(id(lease)))
         return lease
 
-    return call(handle, work, undo=lambda lease: lease.release())
+    return call(handle, work, undo=lambda lease: lease.release(), limit=limit)
 
 
-class KV(Handle[aio.KV]):
+class KV(_OnTarget[aio.KV]):
     """The keys and values of a blocking `Client` or `Group`; see `mosaik.coordination.KV`."""
 
     def __init__(self, target: Target) -> None:
-        def create() -> aio.KV:
-            return aio.KV(unwrap_target(target))
+        super().__init__(target, aio.KV)
 
-        super().__init__(create(), create)
-
-    get = waits(aio.KV.get)
-    read = waits(aio.KV.read)
-    count = waits(aio.KV.count)
-    page = waits(aio.KV.page)
-    revision = waits(aio.KV.revision)
-    delete = waits(aio.KV.delete)
-    delete_prefix = waits(aio.KV.delete_prefix)
-    transaction = waits(aio.KV.transaction)
-    compact = waits(aio.KV.compact)
-    usage = waits(aio.KV.usage)
-    set_quota = waits(aio.KV.set_quota)
-    set_history = waits(aio.KV.set_history)
-    revoke_lease = waits(aio.KV.revoke_lease)
-    lease_info = waits(aio.KV.lease_info)
+    get = waits(aio.KV.get, query_failure)
+    read = waits(aio.KV.read, query_failure)
+    count = waits(aio.KV.count, query_failure)
+    page = waits(aio.KV.page, query_failure)
+    revision = waits(aio.KV.revision, query_failure)
+    delete = waits(aio.KV.delete, write_failure)
+    delete_prefix = waits(aio.KV.delete_prefix, write_failure)
+    transaction = waits(aio.KV.transaction, write_failure)
+    compact = waits(aio.KV.compact, write_failure)
+    usage = waits(aio.KV.usage, query_failure)
+    set_quota = waits(aio.KV.set_quota, write_failure)
+    set_history = waits(aio.KV.set_history, write_failure)
+    revoke_lease = waits(aio.KV.revoke_lease, write_failure)
+    lease_info = waits(aio.KV.lease_info, query_failure)
 
     def items(self, prefix: str = "", *, revision: int = 0) -> Generator[aio.Item]:
         """Yield all items with a prefix in the order of their keys, reading one `page` at a time."""
-        return iterate(self, lambda kv: kv.items(prefix, revision=revision))
+        return iterate(
+            self, lambda kv: kv.items(prefix, revision=revision), self._limit(query_failure)
+        )
 
     def put(
         self, key: str, value: bytes, *, ttl: float | None = None, lease: Lease | None = None
     ) -> int:
         """Set a key, and return the revision of the put."""
         attached = unwrap(lease) if lease else None
-        return call(self, lambda kv: kv.put(key, value, ttl=ttl, lease=attached))
+        limit = self._limit(write_failure)
+        return call(self, lambda kv: kv.put(key, value, ttl=ttl, lease=attached), limit=limit)
 
     def compare_and_swap(
         self,
@@ -262,12 +297,14 @@ class KV(Handle[aio.KV]):
         """Change a key only if it has the expected value, and return whether it had."""
         attached = unwrap(lease) if lease else None
         return call(
-            self, lambda kv: kv.compare_and_swap(key, expected, value, ttl=ttl, lease=attached)
+            self,
+            lambda kv: kv.compare_and_swap(key, expected, value, ttl=ttl, lease=attached),
+            limit=self._limit(write_failure),
         )
 
     def lease(self, ttl: float = 10.0) -> Lease:
         """Create a lease, which is renewed in the background until it is released."""
-        return Lease(_acquire(self, lambda kv: kv.lease(ttl)))
+        return Lease(_acquire(self, lambda kv: kv.lease(ttl), self._limit(write_failure)))
 
     def watch(
         self,
@@ -280,11 +317,12 @@ class KV(Handle[aio.KV]):
     ) -> Watch[bytes | None]:
         """Watch the puts and deletes of the keys with a prefix. A delete has the value None."""
         return Watch(
-            unwrap(self).watch(key, exact=exact, since=since, details=details, timeout=timeout)
+            unwrap(self).watch(key, exact=exact, since=since, details=details, timeout=timeout),
+            timeout,
         )
 
 
-class Lock(Handle[aio.Lock]):
+class Lock(_OnTarget[aio.Lock]):
     """A distributed lock, with the arguments and errors of `mosaik.coordination.Lock`.
 
     ``with lock as lease`` acquires and releases it. Several threads and forked processes may share one
@@ -300,19 +338,19 @@ class Lock(Handle[aio.Lock]):
         timeout: float | None = None,
         value: bytes = b"",
     ) -> None:
-        def create() -> aio.Lock:
-            return aio.Lock(unwrap_target(target), name, ttl=ttl, timeout=timeout, value=value)
-
-        super().__init__(create(), create)
+        super().__init__(
+            target, lambda it: aio.Lock(it, name, ttl=ttl, timeout=timeout, value=value)
+        )
+        self._acquire_limit: Final = _lock_limit(timeout, ttl)
         self.name: Final = name
         #: The thread and the lease of each open ``with`` block. All but the last are lost.
         self._entered: Final[list[tuple[int, LockLease]]] = []
 
-    state = waits(aio.Lock.state)
+    state = waits(aio.Lock.state, query_failure)
 
     def acquire(self) -> LockLease:
         """Wait for the lock. A call that fails or is interrupted leaves the queue."""
-        return LockLease(_acquire(self, aio.Lock.acquire))
+        return LockLease(_acquire(self, aio.Lock.acquire, self._acquire_limit))
 
     def __enter__(self) -> LockLease:
         lease = self.acquire()
@@ -327,26 +365,26 @@ class Lock(Handle[aio.Lock]):
         entry[1].__exit__(*exception)
 
 
-class Election(Handle[aio.Election]):
+class Election(_OnTarget[aio.Election]):
     """An election, with the arguments and errors of `mosaik.coordination.Election`."""
 
     def __init__(self, target: Target, name: str, *, ttl: float = 10.0) -> None:
-        def create() -> aio.Election:
-            return aio.Election(unwrap_target(target), name, ttl=ttl)
-
-        super().__init__(create(), create)
+        super().__init__(target, lambda it: aio.Election(it, name, ttl=ttl))
+        self._ttl: Final = ttl
         self.name: Final = name
 
-    leader = waits(aio.Election.leader)
+    leader = waits(aio.Election.leader, query_failure)
 
     def campaign(self, value: bytes, *, timeout: float | None = None) -> LockLease:
         """Wait until this process is the leader, and return the lease that makes it so."""
-        return LockLease(_acquire(self, lambda each: each.campaign(value, timeout=timeout)))
+        limit = _lock_limit(timeout, self._ttl)
+        return LockLease(_acquire(self, lambda each: each.campaign(value, timeout=timeout), limit))
 
     def resign(self) -> None:
         """Release the lease of the last `campaign` that was won, so that the next candidate leads."""
-        current().finish(unwrap(self).resign)
+        current().finish(unwrap(self).resign, _RELEASE_WAIT)
 
     def observe(self, *, timeout: float = DEFAULT_TIMEOUT) -> Generator[aio.Holder | None]:
         """Yield the current leader, and then each change. None means that there is no leader."""
-        return iterate(self, lambda election: election.observe(timeout=timeout))
+        limit = Limit(None, query_failure, max_silence=timeout)
+        return iterate(self, lambda election: election.observe(timeout=timeout), limit)

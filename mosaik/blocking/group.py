@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Any, Generic, TypeVar, overload
 
 from mosaik.blocking.handle import Attribute, Executing, Handle, call, read, waits
+from mosaik.blocking.limits import Failure, query_failure, write_failure
 from mosaik.groups import group as aio
 from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Consistency, QueryResultAt
+from mosaik.groups.runtime.requests.owner import EXECUTE_TIMEOUTS
 from mosaik.machines.protocol.calls import Returning
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index
@@ -81,21 +83,29 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     machine_version = Attribute[int]()
     node_name = Attribute[str]()
 
-    feed = waits(aio.Group[C, Q, R].feed)
-    feed_many = waits(aio.Group[C, Q, R].feed_many)
-    read_events = waits(aio.Group[C, Q, R].read_events)
+    feed = waits(aio.Group[C, Q, R].feed, write_failure)
+    feed_many = waits(aio.Group[C, Q, R].feed_many, write_failure)
+    read_events = waits(aio.Group[C, Q, R].read_events, query_failure)
     inspect = waits(aio.Group[C, Q, R].inspect)
     snapshot = waits(aio.Group[C, Q, R].snapshot)
     backup = waits(aio.Group[C, Q, R].backup)
-    upgrade = waits(aio.Group[C, Q, R].upgrade)
-    timers = waits(aio.Group[C, Q, R].timers)
-    cancel_timer = waits(aio.Group[C, Q, R].cancel_timer)
-    replace_key = waits(aio.Group[C, Q, R].replace_key)
-    finish_key_rotation = waits(aio.Group[C, Q, R].finish_key_rotation)
-    reconfigure = waits(aio.Group[C, Q, R].reconfigure)
-    transfer_leadership = waits(aio.Group[C, Q, R].transfer_leadership)
-    remove = waits(aio.Group[C, Q, R].remove)
-    leave = waits(aio.Group[C, Q, R].leave)
+    upgrade = waits(aio.Group[C, Q, R].upgrade, write_failure)
+    timers = waits(aio.Group[C, Q, R].timers, query_failure)
+    cancel_timer = waits(aio.Group[C, Q, R].cancel_timer, write_failure)
+    replace_key = waits(aio.Group[C, Q, R].replace_key, write_failure)
+    finish_key_rotation = waits(aio.Group[C, Q, R].finish_key_rotation, write_failure)
+    reconfigure = waits(aio.Group[C, Q, R].reconfigure, write_failure)
+    transfer_leadership = waits(aio.Group[C, Q, R].transfer_leadership, write_failure)
+    remove = waits(aio.Group[C, Q, R].remove, write_failure)
+    leave = waits(aio.Group[C, Q, R].leave, write_failure)
+
+    def _request_timeout(self, failure: Failure) -> float | None:
+        settings = self._unwrap().settings
+        timeouts: dict[Failure, float] = {
+            query_failure: settings.query_timeout,
+            write_failure: EXECUTE_TIMEOUTS * settings.forward_timeout,
+        }
+        return timeouts.get(failure)
 
     def when(self, *, timeout: float | None = None) -> When:
         """Return the conditions. Each wait raises `TimeoutError` after ``timeout`` seconds, unless None."""
@@ -107,7 +117,8 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     def query(self, query: Q, consistency: Consistency = ...) -> R: ...
     def query(self, query: Any, consistency: Consistency = Consistency.STRONG) -> Any:
         """Run a read-only query on this node's state machine."""
-        return call(self, lambda group: group.query(query, consistency))
+        limit = self._limit(query_failure, query=query)
+        return call(self, lambda group: group.query(query, consistency), limit=limit)
 
     @overload
     def query_at(
@@ -119,4 +130,5 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
         self, query: Any, consistency: Consistency = Consistency.STRONG
     ) -> QueryResultAt[Any]:
         """Run a `query`, and return its ``.result`` with the index of the state, ``.state_position``."""
-        return call(self, lambda group: group.query_at(query, consistency))
+        limit = self._limit(query_failure, query=query)
+        return call(self, lambda group: group.query_at(query, consistency), limit=limit)

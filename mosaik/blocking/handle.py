@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
-from functools import wraps
+from functools import partial, wraps
 from typing import (
     Any,
     Concatenate,
@@ -24,7 +24,8 @@ from typing import (
     overload,
 )
 
-from mosaik._util.validation import Seconds
+from mosaik._util.validation import Seconds, seconds
+from mosaik.blocking.limits import Failure, Limit, wait_failure, write_failure
 from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError
 from mosaik.groups.results import AppliedRange
@@ -73,6 +74,15 @@ class Handle(Generic[A_co]):
             self._wrapped.setdefault(current(), self._recreate())
         return self._wrapped[current()]
 
+    def _request_timeout(self, failure: Failure) -> float | None:
+        """Return the seconds for which the object tries a request of this kind, or None."""
+        return self._timeout
+
+    def _limit(self, failure: Failure, timeout: Seconds | None = None, **details: Any) -> Limit:
+        """Return the limit of a request. ``details`` become attributes of the error."""
+        limit = self._request_timeout(failure) if timeout is None else seconds("timeout", timeout)
+        return Limit(limit, partial(failure, **details))
+
     def __repr__(self) -> str:
         state = "of the parent process" if self._is_inherited else repr(self._unwrap())
         return f"<blocking {type(self).__name__} {state}>"
@@ -89,17 +99,25 @@ class Closing(Handle[C_co]):
     """A handle that is closed by `close` or at the end of a ``with`` block."""
 
     def close(self) -> None:
-        """Close the handle. In a forked child, this leaves the parent's handle open."""
+        """Close the handle. In a forked child, this leaves the parent's handle open.
+
+        Raises:
+            TimeoutError: The background thread does not run. It closes the handle if it runs again.
+        """
+        self._close(is_quiet=False)
+
+    def _close(self, *, is_quiet: bool) -> None:
         self._recreate = None
         if not self._is_inherited:
-            current().finish(self._unwrap().close)
+            timeout = self._request_timeout(wait_failure)
+            current().close(self._unwrap().close, timeout, is_quiet=is_quiet)
             current().at_exit.pop(id(self._unwrap()), None)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        self._close(is_quiet=kind is not None)  # The block's error may be an `OutcomeUnknown`.
 
 
 class Executing(Closing[C_co], Generic[C_co, C, R]):
@@ -125,7 +143,8 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         def work(target: Any) -> Any:
             return target.execute(command, timeout=timeout, idempotency_key=idempotency_key)
 
-        applied: Applied[Any] = call(self, work)
+        limit = self._limit(write_failure, timeout, commands=[command])
+        applied: Applied[Any] = call(self, work, limit=limit)
         return applied
 
     @overload
@@ -144,7 +163,8 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         def work(target: Any) -> Any:
             return target.execute_many(commands, timeout=timeout)
 
-        applied: AppliedRange[Any] = call(self, work)
+        limit = self._limit(write_failure, timeout, commands=commands)
+        applied: AppliedRange[Any] = call(self, work, limit=limit)
         return applied
 
 
@@ -164,11 +184,15 @@ def call(
     *,
     undo: Callable[[T], Awaitable[object]] | None = None,
     timeout: float | None = None,
+    limit: Limit | None = None,
 ) -> T:
-    """Await `work` on the loop, with the handle's object. See `LoopThread.run` for `undo`."""
-    wrapped = unwrap(handle)
+    """Await `work` on the loop, with the handle's object. See `LoopThread.run` for `undo` and `limit`.
+
+    ``timeout`` is for work that has none of its own, and raises `TimeoutError`.
+    """
+    wrapped, limit = unwrap(handle), limit or Limit(timeout)
     if timeout is None:
-        return current().run(lambda: work(wrapped), undo)
+        return current().run(lambda: work(wrapped), undo, limit)
 
     async def limited() -> T:
         try:
@@ -177,7 +201,7 @@ def call(
         except TimeoutError:
             raise TimeoutError(f"the wait did not end within {timeout:g} s") from None
 
-    return current().run(limited, undo)
+    return current().run(limited, undo, limit)
 
 
 def read(handle: Handle[A], function: Callable[[A], T]) -> T:
@@ -186,27 +210,30 @@ def read(handle: Handle[A], function: Callable[[A], T]) -> T:
     async def work(wrapped: A) -> T:
         return function(wrapped)
 
-    return call(handle, work)
+    return call(handle, work, limit=handle._limit(wait_failure))  # pyright: ignore[reportPrivateUsage]
 
 
-def iterate(handle: Handle[A], start: Callable[[A], AsyncIterator[T]]) -> Generator[T]:
+def iterate(
+    handle: Handle[A], start: Callable[[A], AsyncIterator[T]], limit: Limit
+) -> Generator[T]:
     """Yield the items of an asynchronous iterator. The loop closes it once it is dropped."""
     items = read(handle, start)
     while True:
         try:
-            yield call(handle, lambda _: anext(items))
+            yield call(handle, lambda _: anext(items), limit=limit)
         except StopAsyncIteration:
             return
 
 
 def waits(
-    method: Callable[Concatenate[A, P], Awaitable[T]],
+    method: Callable[Concatenate[A, P], Awaitable[T]], failure: Failure = wait_failure
 ) -> Callable[Concatenate[Handle[A], P], T]:
-    """Return the blocking form of a method whose result is awaited."""
+    """Return the blocking form of a method whose result is awaited. See `Limit` for ``failure``."""
 
     def blocking(self: Handle[A], /, *args: Any, **kwargs: Any) -> T:
         bound = _bind(method, args, kwargs)
-        return call(self, bound, timeout=self._timeout)  # pyright: ignore[reportPrivateUsage]
+        limit = self._limit(failure, kwargs.get("timeout"))  # pyright: ignore[reportPrivateUsage]
+        return call(self, bound, timeout=self._timeout, limit=limit)  # pyright: ignore[reportPrivateUsage]
 
     return wraps(method)(blocking)
 

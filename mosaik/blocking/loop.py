@@ -10,6 +10,12 @@ whatever the caller's thread does. The loop is uvloop's if that is installed.
 cancelled. If it has already succeeded, the caller will never see the result, so the call's ``undo``
 releases what the task acquired.
 
+*A loop that does not run.* Application code can block the loop or end its thread, and no timeout on the loop
+then fires. So a waiting caller sends the loop a probe every second. It gives up when a probe goes unanswered
+and the call's `Limit` has passed. It counts probes, not time, so that a pause of the whole process is not
+taken for a blocked loop. The loop and the caller race for the call's claim: if the caller wins, the call
+never starts, and its error can say so. Otherwise the call is abandoned as after an interruption.
+
 *Fork.* A fork first pauses the loop between two callbacks, so that the child inherits no lock that the
 loop's thread holds, for example inside OpenSSL. The child gets a new `LoopThread`. It never runs or frees
 the parent's, because finalizing those tasks would run their cleanup code. `mosaik._system.descriptors`
@@ -31,6 +37,7 @@ import atexit
 import ctypes
 import logging
 import threading
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
@@ -38,7 +45,9 @@ from typing import Any, Final, Generic, TypeVar
 from mosaik._system.descriptors import track_loop
 from mosaik._system.forks import around_fork, in_forked_child, notice_fork
 from mosaik._system.gevent import Latch, forward_logs, has_gevent, native_rlock, unpatched
-from mosaik._util.loops import LastingExecutor, new_event_loop
+from mosaik._util.loops import new_event_loop
+from mosaik._util.threads import LastingExecutor
+from mosaik.blocking.limits import Limit
 from mosaik.errors import ConfigError, GroupTerminated
 
 T = TypeVar("T")
@@ -49,6 +58,16 @@ _CLEANUP_WAIT: Final = 5.0
 _FORK_WAIT: Final = 1.0
 #: Seconds that the interpreter's exit waits for the resources to close.
 _EXIT_WAIT: Final = 15.0
+#: Seconds within which a running loop answers a probe.
+_PROBE_WAIT: Final = 1.0
+#: The threads of the loop's default executor.
+_POOL_SIZE: Final = 16
+_NO_TIMEOUT: Final = Limit()
+_BLOCKED: Final = (
+    "mosaik's background thread does not respond. Look for a state machine, ticket function or "
+    "log handler that blocks it"
+)
+_ENDED: Final = "mosaik's background thread has ended, so this process must be restarted"
 
 
 class LoopThread:
@@ -66,39 +85,106 @@ class LoopThread:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: Final[set[asyncio.Task[Any]]] = set()
         self._is_exiting = False
+        self._crash: BaseException | None = None
 
     def run(
         self,
         work: Callable[[], Awaitable[T]],
         undo: Callable[[T], Awaitable[object]] | None = None,
+        limit: Limit = _NO_TIMEOUT,
     ) -> T:
         """Call and await `work` on the loop, and return its result. An interruption cancels it.
 
-        `undo` is called with the result if the caller was interrupted too late to cancel `work`.
+        `undo` is called with the result if the caller was interrupted too late to cancel `work`, or has
+        given up. It gives up with the error of `limit`.
 
         Raises:
             ConfigError: The caller runs on this loop, and would wait for itself.
-            GroupTerminated: The interpreter is exiting. A daemon thread gets `SystemExit` instead,
-                which ends it silently.
+            GroupTerminated: The thread has ended, or the interpreter is exiting. In the second case a
+                daemon thread gets `SystemExit` instead, which ends it silently.
         """
-        loop, call = self._running_loop(), _Call(work, self.spawn)
+        self._start()
+        call = _Call(work, self.spawn)
         try:
-            loop.call_soon_threadsafe(call.start)
-            call.finished.wait()
+            self.call_soon(call.start)
+            is_finished = self._wait(call.finished, limit)
         except BaseException:
             if not self._is_exiting:
-                with suppress(Exception):
-                    _complete(lambda: call.abandon(undo), loop, _CLEANUP_WAIT)
+                self._abandon(call, undo).wait(_CLEANUP_WAIT)
             raise
-        assert call.task is not None
         if self._is_exiting:
             raise _exit_error()
+        if not is_finished:
+            has_started = not call.claim()
+            self._abandon(call, undo)
+            if not self._ended.is_set:
+                raise limit.failure(_BLOCKED, has_started)
+            error = limit.failure(_ENDED, True) if has_started else GroupTerminated(_ENDED)
+            raise error from self._crash
+        assert call.task is not None
         return call.task.result()
 
-    def finish(self, work: Callable[[], Awaitable[object]]) -> None:
-        """Like `run`, for work that releases something. An interruption does not cancel it."""
-        if not self._is_exiting:
-            _complete(work, self._running_loop())
+    def finish(self, work: Callable[[], Awaitable[object]], timeout: float | None = None) -> bool:
+        """Like `run`, for work that releases something. Nothing cancels it.
+
+        Return False if the loop does not run. The work is then done if it ever runs again.
+        """
+        if self._is_exiting:
+            return True
+        self._start()
+        call = _Call(work, asyncio.create_task)
+        self.call_soon(call.start)
+        if not self._wait(call.finished, Limit(timeout)):
+            return False
+        assert call.task is not None
+        if call.task.cancelled():  # Only the exit cancels it.
+            raise _exit_error()
+        call.task.result()
+        return True
+
+    def close(
+        self, work: Callable[[], Awaitable[object]], timeout: float | None, *, is_quiet: bool
+    ) -> None:
+        """Like `finish`, but raise `TimeoutError` if the loop does not run, unless ``is_quiet``."""
+        if not self.finish(work, timeout) and not is_quiet:
+            reason = _ENDED if self._ended.is_set else _BLOCKED
+            raise TimeoutError(f"the handle is still open: {reason}") from self._crash
+
+    def call_soon(self, callback: Callable[[], object]) -> bool:
+        """Schedule a callback from any thread. Return False if there is no loop, or it is closed."""
+        try:
+            return self._loop is not None and bool(self._loop.call_soon_threadsafe(callback))
+        except RuntimeError:
+            return False
+
+    def _wait(self, finished: Latch, limit: Limit) -> bool:
+        """Wait for an event that the loop sets. Return False on giving up."""
+        started = time.monotonic()
+        probe: Latch | None = None
+        silent_probes = 0
+        while not (finished.is_set or self._ended.is_set):
+            finished.wait(_PROBE_WAIT)
+            if finished.is_set:
+                break
+            if probe is None or probe.is_set:
+                probe, silent_probes = Latch(), 0
+                self.call_soon(probe.set)
+                continue
+            silent_probes += 1
+            if limit.has_passed(time.monotonic() - started, silent_probes * _PROBE_WAIT):
+                break
+        return finished.is_set
+
+    def _abandon(self, call: _Call[T], undo: Callable[[T], Awaitable[object]] | None) -> Latch:
+        """Start to cancel or undo a call. Return the event that is set when that is done."""
+
+        async def abandon() -> None:
+            with suppress(Exception):
+                await call.abandon(undo)
+
+        cleanup = _Call(abandon, asyncio.create_task)
+        self.call_soon(cleanup.start)
+        return cleanup.finished
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the interpreter exits. Call this on the loop."""
@@ -110,7 +196,7 @@ class LoopThread:
     def _is_on_loop(self) -> bool:
         return threading.get_native_id() == self._thread
 
-    def _running_loop(self) -> asyncio.AbstractEventLoop:
+    def _start(self) -> None:
         if self._is_on_loop():
             raise ConfigError(
                 "a blocking handle was used on mosaik's own event loop, for example in a state "
@@ -121,18 +207,20 @@ class LoopThread:
         with self._starting:
             if self._loop is None:
                 loop = new_event_loop()
-                loop.set_default_executor(LastingExecutor(thread_name_prefix="mosaik"))
+                _set_default_executor(loop)
                 track_loop(loop)
                 self._loop = loop
                 unpatched(_thread, "start_new_thread")(self._serve, (loop,))
                 if has_gevent():  # No greenlet runs during the exit.
                     forward_logs(lambda: self._is_on_loop() and not self._is_exiting)
-            return self._loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         self._thread, threading.current_thread().name = threading.get_native_id(), "mosaik"
         try:
             loop.run_forever()
+        except BaseException as error:
+            self._crash = error
+            raise
         finally:
             loop.close()
             self._thread = None
@@ -150,8 +238,7 @@ class LoopThread:
             paused.set()
             resumed.block()
 
-        with suppress(RuntimeError):  # The loop has just been closed.
-            self._loop.call_soon_threadsafe(hold)
+        if self.call_soon(hold):
             paused.block(_FORK_WAIT)
 
     def resume(self) -> None:
@@ -162,7 +249,7 @@ class LoopThread:
     def stop(self) -> None:
         """Cancel the calls, close the open resources and end the thread."""
         self._is_exiting = True
-        if self._loop is not None and not self._loop.is_closed():
+        if self._loop is not None and not self._ended.is_set:
             asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop)
             self._ended.block(_EXIT_WAIT)
 
@@ -179,7 +266,7 @@ class LoopThread:
 
 
 class _Call(Generic[T]):
-    """One blocking call. Its methods run on the loop."""
+    """One blocking call. Its methods run on the loop, except `claim`."""
 
     def __init__(
         self,
@@ -190,34 +277,36 @@ class _Call(Generic[T]):
         self._spawn = spawn
         self.task: asyncio.Task[T] | None = None
         self.finished: Final = Latch()
+        self._claim: Final = unpatched(_thread, "allocate_lock")()
+
+    def claim(self) -> bool:
+        """Return True to the first thread that asks: the loop's to start, or the caller's to give up."""
+        return bool(self._claim.acquire(blocking=False))
 
     def start(self) -> None:
-        self.task = self._spawn(self._perform())
-        self.task.add_done_callback(lambda _: self.finished.set())
+        if self.claim():
+            self.task = self._spawn(self._perform())
+            self.task.add_done_callback(lambda _: self.finished.set())
 
     async def _perform(self) -> T:
         return await self._work()
 
     async def abandon(self, undo: Callable[[T], Awaitable[object]] | None) -> None:
         if self.task is not None:
-            await _cancel({self.task})
+            if not self.task.done():  # Otherwise `undo` precedes the caller's next call.
+                await _cancel({self.task})
             if not self.task.cancelled() and self.task.exception() is None and undo is not None:
                 await undo(self.task.result())
 
 
-def _complete(
-    work: Callable[[], Awaitable[object]],
-    loop: asyncio.AbstractEventLoop,
-    timeout: float | None = None,
-) -> None:
-    """Run work that no interruption cancels, and wait for it. Raise its error if it fails in time."""
-    call = _Call(work, asyncio.create_task)
-    loop.call_soon_threadsafe(call.start)
-    call.finished.wait(timeout)
-    if call.task is not None and call.task.done():
-        if call.task.cancelled():  # Only the exit cancels it.
-            raise _exit_error()
-        call.task.result()
+def _set_default_executor(loop: asyncio.AbstractEventLoop) -> None:
+    """Keep Python's pool off this loop. asyncio accepts only a subclass of it."""
+    with suppress(RuntimeError):  # The main thread has ended, so the class cannot be imported.
+        from concurrent.futures import ThreadPoolExecutor
+
+        class DefaultExecutor(LastingExecutor, ThreadPoolExecutor): ...
+
+        loop.set_default_executor(DefaultExecutor(_POOL_SIZE, "mosaik-pool"))
 
 
 async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Awaitable, Callable
 from functools import wraps
 from types import UnionType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 
 from mosaik import streams as aio
+from mosaik._util.validation import Seconds
 from mosaik.blocking.handle import Attribute, Handle, call, read, reads, unwrap, waits
+from mosaik.blocking.limits import wait_failure
 from mosaik.blocking.loop import current
 from mosaik.groups import GroupKey
 from mosaik.streams.builder import StreamBuilder
 from mosaik.streams.handles import StreamHandle
+from mosaik.streams.publisher import CLOSE_TIMEOUT
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -47,9 +51,9 @@ class _StreamHandle(Handle[S_co]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: object = None, *_: object) -> None:
         if not self._is_inherited:
-            current().finish(unwrap(self).__aexit__)
+            current().close(unwrap(self).__aexit__, CLOSE_TIMEOUT, is_quiet=kind is not None)
 
 
 class Producer(_StreamHandle[aio.Producer[T]], Generic[T]):
@@ -58,29 +62,49 @@ class Producer(_StreamHandle[aio.Producer[T]], Generic[T]):
     send = waits(aio.Producer[T].send)
     try_send = reads(aio.Producer[T].try_send)
     flush = waits(aio.Producer[T].flush)
-    close = waits(aio.Producer[T].close)
     consumers = reads(aio.Producer[T].consumers)
+
+    def close(self, timeout: Seconds = CLOSE_TIMEOUT) -> None:
+        """Close the producer; see `mosaik.streams.Producer.close`."""
+        call(self, lambda it: it.close(timeout), limit=self._limit(wait_failure, timeout))
 
 
 class Consumer(_StreamHandle[aio.Consumer[T]], Generic[T]):
     """The receiving end of a stream. A ``for`` loop yields its items until it is closed."""
 
-    try_recv = reads(aio.Consumer[T].try_recv)
+    def __init__(self, wrapped: aio.Consumer[T]) -> None:
+        super().__init__(wrapped)
+        #: The items whose callers had given up or were interrupted. Only the loop uses it.
+        self._returned: Final[deque[T]] = deque()
+
     close = waits(aio.Consumer[T].close)
     producers = reads(aio.Consumer[T].producers)
 
+    def try_recv(self) -> T | None:
+        """Return the next item, or None if none is waiting."""
+        return read(self, lambda it: self._returned.popleft() if self._returned else it.try_recv())
+
     def recv(self, *, timeout: float | None = None) -> T:
         """Return the next item. After ``timeout`` seconds, raise `TimeoutError` and lose nothing."""
-        return call(self, lambda consumer: consumer.recv(), timeout=timeout)
+        return self._receive(lambda consumer: consumer.recv(), timeout)
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T:
         try:
-            return call(self, lambda consumer: consumer.__anext__())
+            return self._receive(lambda consumer: consumer.__anext__(), None)
         except StopAsyncIteration:
             raise StopIteration from None
+
+    def _receive(self, take: Callable[[aio.Consumer[T]], Awaitable[T]], timeout: float | None) -> T:
+        async def work(consumer: aio.Consumer[T]) -> T:
+            return self._returned.popleft() if self._returned else await take(consumer)
+
+        async def put_back(item: T) -> None:
+            self._returned.append(item)
+
+        return call(self, work, undo=put_back, timeout=timeout)
 
 
 def _step(method: Callable[Concatenate[Any, P], object]) -> Callable[Concatenate[H, P], H]:

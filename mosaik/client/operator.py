@@ -214,7 +214,7 @@ class Operator:
         try:
             contact.link.send(_encode(contact, operations.TakeBackup(history)))
             async with aclosing(blocks):
-                path = await asyncio.to_thread(backup_path, target, contact.link.remote)
+                path = await run_in_thread(backup_path, target, contact.link.remote)
                 size = await write_backup(path, blocks, on_progress)
         finally:
             contact.link.close()
@@ -343,7 +343,7 @@ class Operator:
                     )
             return [each.report for each in rewinds]
 
-        return await asyncio.to_thread(run)
+        return await run_in_thread(run)
 
     async def remove(self, member: PeerId | str) -> PeerId:
         """Remove a member that has stopped, and return its id.

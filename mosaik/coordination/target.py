@@ -15,7 +15,7 @@ R = TypeVar("R")
 #: Seconds between two attempts of a request, while the group is unavailable.
 RETRY_DELAY: Final = 0.05
 #: Seconds for which a request through a `Group` is retried. A client has its own timeout.
-_MEMBER_TIMEOUT: Final = 30.0
+MEMBER_TIMEOUT: Final = 30.0
 _NEEDS_KEY_VALUE: Final = (
     "KV, Lock and Election need a group whose machine is KeyValue; run one beside your own, "
     "with another key"
@@ -110,7 +110,7 @@ async def execute(target: Target, command: Command[R]) -> R:
     """Replicate a command exactly once and return its result."""
     try:
         if _is_member(target):
-            applied: Applied[R] = await target.execute(command, timeout=_MEMBER_TIMEOUT)
+            applied: Applied[R] = await target.execute(command, timeout=MEMBER_TIMEOUT)
         else:
             applied = await target.execute(command)
     except CodecError as error:
@@ -165,7 +165,7 @@ def _explain(error: CodecError) -> None:
 
 async def _query_member(member: _Member, request: object) -> Any:
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + _MEMBER_TIMEOUT
+    deadline = loop.time() + MEMBER_TIMEOUT
     while True:
         try:
             return await member.query(request)

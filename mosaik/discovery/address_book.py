@@ -19,7 +19,7 @@ from typing import Annotated, Final
 import msgspec
 
 from mosaik._system.sharing import rename_over
-from mosaik._util.loops import run_io
+from mosaik._util.loops import run_in_thread, run_io
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 
@@ -90,7 +90,7 @@ class AddressBook:
         if self._path is None:
             return
         try:
-            raw = await asyncio.to_thread(_read, self._path)
+            raw = await run_in_thread(_read, self._path)
             records = {PeerId(peer): record for peer, record in _decode(raw).items()}
         except FileNotFoundError:
             return

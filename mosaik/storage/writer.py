@@ -327,8 +327,6 @@ class Writer:
             opened.add_done_callback(lambda done: done.cancelled() or done.exception())
             attempt.cancel()
             raise
-        finally:
-            del executor  # A traceback would keep the threads alive.
         try:
             return cls(store, owned=True)
         except BaseException:

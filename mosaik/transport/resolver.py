@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from mosaik._system.gevent import unpatched
-from mosaik._util.loops import LastingExecutor
+from mosaik._util.threads import LastingExecutor
 from mosaik.transport.address import HostPort
 
 #: Number of lookup threads. Further lookups wait.
@@ -26,10 +26,10 @@ _MAX_HOSTS: Final = 32
 
 
 class Resolver:
-    """A host name resolver. Its threads start with the first lookup."""
+    """A host name resolver. It has threads only during lookups."""
 
     def __init__(self) -> None:
-        self._threads = LastingExecutor(_MAX_CONCURRENT_LOOKUPS, thread_name_prefix="mosaik-lookup")
+        self._threads = LastingExecutor(_MAX_CONCURRENT_LOOKUPS, "mosaik-lookup")
 
     async def resolve(self, address: HostPort) -> list[str]:
         """Return up to `_MAX_HOSTS` IP addresses in the order in which to try them, or raise `OSError`."""
@@ -42,7 +42,7 @@ class Resolver:
         return random.sample(hosts, min(len(hosts), _MAX_HOSTS))
 
     def close(self) -> None:
-        """Cancel pending lookups and stop the threads. Closing twice has no effect."""
+        """Cancel pending lookups. Closing twice has no effect."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 

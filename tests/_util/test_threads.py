@@ -1,30 +1,37 @@
-"""Running blocking work off the event loop."""
+"""The thread pool that works in every state of the host process."""
 
-from __future__ import annotations
-
-import asyncio
 import threading
 
 import pytest
 
-from mosaik._util.loops import run_in_thread, run_to_completion
+from mosaik._util.threads import LastingExecutor
 
 
-async def test_run_in_thread_returns_result_from_another_thread() -> None:
-    assert await run_in_thread(threading.get_ident) != threading.get_ident()
+def test_functions_beyond_the_limit_wait_and_can_be_cancelled() -> None:
+    executor = LastingExecutor(2, "test")
+    started, resumed = threading.Barrier(3), threading.Event()
+
+    def block() -> bool:
+        started.wait(20)
+        return resumed.wait(20)
+
+    running = [executor.submit(block) for _ in range(2)]
+    waiting = executor.submit(int)
+    started.wait(20)
+    executor.shutdown(cancel_futures=True)
+    resumed.set()
+    assert waiting.cancelled()
+    assert all(each.result(20) for each in running)
 
 
-async def test_run_to_completion_defers_cancellation_until_work_ends() -> None:
-    steps: list[str] = []
+def test_function_never_runs_if_its_thread_could_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(_: object) -> None:
+        raise RuntimeError("no thread")
 
-    async def work() -> None:
-        for step in ("first", "second"):
-            task.cancel()
-            await run_in_thread(int)
-            steps.append(step)
-        raise OSError("replaced by the cancellation")
-
-    task: asyncio.Task[None] = asyncio.create_task(run_to_completion(work()))
-    with pytest.raises(asyncio.CancelledError):
-        await task
-    assert steps == ["first", "second"]
+    executor, calls = LastingExecutor(1, "test"), list[str]()
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        with pytest.raises(RuntimeError, match="no thread"):
+            executor.submit(calls.append, "refused")
+    executor.submit(calls.append, "accepted").result(20)
+    assert calls == ["accepted"]

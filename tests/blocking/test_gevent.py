@@ -74,7 +74,7 @@ def test_locks_that_native_threads_share_stay_native_under_gevent() -> None:
     program = (
         "from _thread import RLock; from gevent import monkey; monkey.patch_all(); "
         "from mosaik._system import descriptors; from mosaik._util import loops; "
-        "future = loops.LastingExecutor().submit(int); "
+        "future = loops.LastingExecutor(1, 'test').submit(int); "
         "print(type(descriptors.tracking._lock) is type(future._condition._lock) is RLock)"
     )
     assert python("-c", program).stdout == "True\n"

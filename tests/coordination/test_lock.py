@@ -109,7 +109,7 @@ def test_release_during_an_outage_longer_than_the_timeout_frees_the_lock_when_it
 def test_acquire_whose_reply_is_lost_withdraws_after_the_outage(
     is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(target, "_MEMBER_TIMEOUT", 1.0)
+    monkeypatch.setattr(target, "MEMBER_TIMEOUT", 1.0)
     with simulated() as cluster:
         leader, node = cluster.leader, cluster.followers[0]
         cluster.run(node, KV(cluster.group(node)).put("opens the session", b""))

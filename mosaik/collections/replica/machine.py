@@ -21,6 +21,7 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 
 import msgspec
 
+from mosaik._util.loops import start_in_thread
 from mosaik.errors import CodecError
 from mosaik.machines.protocol.state_machine import ApplyContext, Hasher, StateMachine
 from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
@@ -151,4 +152,4 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
         replaced, self.visible = self.visible, self._contents
         if replaced is not self.visible and len(replaced):
             # Freeing a million items at once would stall the event loop.
-            self._loop.run_in_executor(None, replaced.free)
+            start_in_thread(self._loop, replaced.free)

@@ -18,6 +18,7 @@ from typing import Final
 
 from mosaik._system.limits import open_files_limit
 from mosaik._util.logging import RateLimitedLog
+from mosaik._util.loops import run_in_thread
 from mosaik.config import ClientsSection
 from mosaik.errors import CodecError, InvalidTicket, LinkClosed, PermissionDenied, StorageError
 from mosaik.groups._host import HostNode
@@ -128,7 +129,7 @@ class ClientAcceptor:
             return ""
         if self._recorded is None and (data_dir := self._node.data_dir) is not None:
             with suppress(StorageError):
-                entries = await asyncio.to_thread(Manifest(data_dir).entries)
+                entries = await run_in_thread(Manifest(data_dir).entries)
                 self._recorded = [(bytes.fromhex(e.key), e.machine) for e in entries if not e.reset]
         for family, reason in dict.fromkeys(self._ended):
             if is_among([family]):

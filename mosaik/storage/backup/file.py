@@ -60,20 +60,23 @@ async def _write(
     import aiofiles
 
     size = 0
-    async with aiofiles.open(
+    # Not `async with`: that closes the file in the loop's default executor, which may refuse.
+    file = await aiofiles.open(
         partial, "xb", opener=open_movable, executor=io_executor(path.parent)
-    ) as file:
-        try:
-            async for piece in pieces:
-                await file.write(piece)
-                size += len(piece)
-                if report is not None:
-                    report(len(piece))
-            await file.flush()
-            await run_io(path.parent, lambda: _publish(file.fileno(), partial, path))
-        except BaseException:  # also clean up after a cancellation
-            await run_io(path.parent, lambda: partial.unlink(missing_ok=True))
-            raise
+    )
+    try:
+        async for piece in pieces:
+            await file.write(piece)
+            size += len(piece)
+            if report is not None:
+                report(len(piece))
+        await file.flush()
+        await run_io(path.parent, lambda: _publish(file.fileno(), partial, path))
+    except BaseException:  # also clean up after a cancellation
+        await run_io(path.parent, lambda: partial.unlink(missing_ok=True))
+        raise
+    finally:
+        await file.close()
     return size
 
 

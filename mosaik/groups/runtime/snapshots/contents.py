@@ -21,7 +21,8 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from mosaik._util.loops import LastingExecutor, run_in_thread, run_to_completion
+from mosaik._util.loops import run_in_thread, run_to_completion
+from mosaik._util.threads import LastingExecutor
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
@@ -243,7 +244,6 @@ async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) ->
     # that restore at once would occupy the whole pool and deadlock.
     executor = LastingExecutor(1, "mosaik restore")
     running = asyncio.get_running_loop().run_in_executor(executor, work)
-    executor.shutdown(wait=False)
     try:
         await asyncio.wait([running])
     except asyncio.CancelledError:

@@ -7,6 +7,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import Propose, Upgrade
@@ -111,7 +112,7 @@ class MachineLeader:
             self._alarm.poll(timer, now, port.core.log_time(now))
 
     def _spawn(self, function: Callable[[], None]) -> None:
-        self._loop.run_in_executor(None, function).add_done_callback(lambda _: self._port.wake())
+        start_in_thread(self._loop, function).add_done_callback(lambda _: self._port.wake())
 
     def _on_failed(self, index: int, command: object, error: BaseException) -> None:
         activity = self._port.activity

@@ -1,0 +1,113 @@
+"""A thread pool that works in every state of the host process.
+
+Python's own pool has three faults for a library:
+
+* Once the main thread has ended, it refuses work, and its module cannot even be imported. Other threads may
+  go on using mosaik for as long as they like.
+* Its idle threads are joined at exit. In the child of a fork that Python did not see, that never ends.
+* Under gevent its threads are greenlets, which never run beside a native event loop.
+"""
+
+import _thread
+import atexit
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from functools import partial
+from typing import Any, Final, ParamSpec, TypeVar
+
+from mosaik._system.forks import ForkSafeLock, in_forked_child, notice_fork
+from mosaik._system.gevent import Latch, has_gevent, native_rlock, unpatched
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+#: Seconds that the interpreter's exit waits for the functions that are still running.
+_EXIT_WAIT: Final = 10.0
+#: For each thread of all pools, the event of its end.
+_threads: Final[set[Latch]] = set()
+
+
+def has_main_thread_ended() -> bool:
+    """Return True once Python shuts its pools down. `is_alive` may change only after that."""
+    return bool(getattr(threading, "_SHUTTING_DOWN", False))
+
+
+class LastingExecutor(Executor):
+    """Runs functions on at most ``limit`` threads, each of which ends when no function is waiting."""
+
+    def __init__(self, limit: int, name: str) -> None:
+        self._limit: Final = limit
+        self._name: Final = name
+        self._lock: Final = ForkSafeLock(native_rlock)
+        self._waiting: Final[deque[tuple[Future[Any], Callable[[], object]]]] = deque()
+        self._running = 0
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        future: Future[T] = Future()
+        # Two native threads use the future, so its lock must not be gevent's.
+        future._condition = threading.Condition(native_rlock())
+        with self._lock:
+            self._waiting.append((future, partial(fn, *args, **kwargs)))
+            if self._running == self._limit:
+                return future
+            self._running += 1
+        ended = Latch()
+        _threads.add(ended)
+        try:
+            self._start_thread(partial(self._work, ended))
+        except RuntimeError:
+            if has_main_thread_ended():  # Some versions of Python then start no thread.
+                self._work(ended)
+                return future
+            _threads.discard(ended)
+            with self._lock:
+                self._running -= 1
+            if future.cancel():  # Otherwise another thread has taken it.
+                raise
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Cancel the waiting functions if asked to. The threads end by themselves."""
+        if cancel_futures:
+            for future, _ in self._waiting.copy():
+                future.cancel()
+
+    def _start_thread(self, run: Callable[[], None]) -> None:
+        if has_gevent():
+            unpatched(_thread, "start_new_thread")(run, ())
+        else:
+            threading.Thread(target=run, name=self._name, daemon=True).start()
+
+    def _work(self, ended: Latch) -> None:
+        while self._run_next():
+            pass
+        _threads.discard(ended)
+        ended.set()
+
+    def _run_next(self) -> bool:
+        with self._lock:
+            if not self._waiting:
+                self._running -= 1
+                return False
+            future, function = self._waiting.popleft()
+        if future.set_running_or_notify_cancel():
+            try:
+                future.set_result(function())
+            except BaseException as error:  # noqa: BLE001 - the future delivers it
+                future.set_exception(error)
+                del future, function  # The error's traceback refers to this frame.
+        return True
+
+
+def _wait_at_exit() -> None:
+    notice_fork()
+    deadline = time.monotonic() + _EXIT_WAIT
+    for ended in _threads.copy():
+        ended.block(max(0.0, deadline - time.monotonic()))
+
+
+in_forked_child(_threads.clear)
+atexit.register(_wait_at_exit)
