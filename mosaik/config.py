@@ -62,6 +62,7 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
     bootstrap: tuple[str, ...] = ()
     mdns: bool = False
     allow_group_access: bool = False
+    predecessor_timeout: Annotated[float, msgspec.Meta(ge=0, le=10**7)] = 25.0
 
 
 class StorageSection(msgspec.Struct, frozen=True, kw_only=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -15,14 +15,15 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 import msgspec
 
-from mosaik._util.loops import run_in_thread
-from mosaik._util.validation import check_node_name
+from mosaik._util.loops import run_in_thread, run_to_completion
+from mosaik._util.predecessor import PredecessorWait
+from mosaik._util.validation import check_node_name, seconds
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import Discovery, DiscoveryConfig
 from mosaik.discovery.discovery import DiscoveryService
 from mosaik.discovery.mdns import Mdns, require_mdns
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY_PROTOCOL
-from mosaik.errors import ConfigError, NetworkError
+from mosaik.errors import ConfigError, MosaikError, NetworkError
 from mosaik.primitives.encryption import EncryptionKey, Keys, read_keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
@@ -52,6 +53,7 @@ Handler = Callable[[Link], None]
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
+T = TypeVar("T")
 
 
 class Network:
@@ -76,6 +78,9 @@ class Network:
         source: The local IP address for outgoing connections.
         allow_group_access: Accept the node's key and the issuers' keys in files that their group
             can access, as on a Kubernetes volume or secret with `fsGroup`.
+        predecessor_timeout: Seconds after `start` for which the node waits while another process, such
+            as the worker that it replaces, holds its data directory, a port or a store. Defaults to 25.
+            With 0, it fails at once.
         encryption_key: Encrypts the logs, snapshots and backups of all groups of this node.
         previous_encryption_keys: Keys that the node used before. A group rewrites its data with
             `encryption_key` before it starts, and then no longer needs them.
@@ -104,6 +109,7 @@ class Network:
         advertise: Sequence[str] = (),
         source: str | None = None,
         allow_group_access: bool | None = None,
+        predecessor_timeout: float | None = None,
         encryption_key: EncryptionKey | None = None,
         previous_encryption_keys: Sequence[EncryptionKey] = (),
         monitoring: str | None = None,
@@ -135,6 +141,9 @@ class Network:
         self._allow_group_access = (
             settings.allow_group_access if allow_group_access is None else allow_group_access
         )
+        if predecessor_timeout is None:
+            predecessor_timeout = settings.predecessor_timeout
+        self._predecessor_timeout = seconds("predecessor_timeout", predecessor_timeout)
         self._encryption_keys = _checked_keys(encryption_key, previous_encryption_keys)
         if transport is None:
             # Validate the addresses now. Later, a malformed one would look like a peer that is
@@ -330,6 +339,9 @@ class Network:
     async def start(self) -> None:
         """Load the identity, listen for connections and start discovery. `async with` calls this.
 
+        If another process holds the data directory or a port, this waits for up to `predecessor_timeout`.
+        It does not wait for this process or an ancestor. Cancelling the call or `close` ends the wait.
+
         Raises:
             ConfigError: The key or the data directory cannot be used. Or the keys of a ticket
                 issuer cannot be used, or `monitoring` or `etcd` is set and its extra is not installed.
@@ -339,6 +351,7 @@ class Network:
         """
         if self._running is not None or self._closed:
             raise NetworkError(f"{self!r} was already started; create a new Network")
+        predecessor = PredecessorWait(self._predecessor_timeout, asyncio.get_running_loop().time())
         async with AsyncExitStack() as undo:
             tickets = await run_in_thread(
                 _load_tickets, self.config.group, self._allow_group_access
@@ -346,14 +359,12 @@ class Network:
             if not self._encryption_keys and (files := self.config.storage.key_files()):
                 load = partial(read_keys, files, self._allow_group_access)
                 self._encryption_keys = await run_in_thread(load)
-            identity = await run_in_thread(self._open_identity)
-            if identity is not self._identity_argument:
-                undo.callback(identity.close)
-            monitoring_address = await self._start_monitoring(undo)
-            etcd = await self._start_etcd(undo)
+            identity = await self._when_free(predecessor, lambda: self._load_identity(undo))
+            monitoring = await self._when_free(predecessor, lambda: self._start_monitoring(undo))
+            etcd = await self._when_free(predecessor, lambda: self._start_etcd(undo))
             transport = self._make_transport(identity.secret, self.network_id)
             undo.push_async_callback(transport.close)
-            await transport.start(self._handlers.dispatch)
+            await self._when_free(predecessor, lambda: transport.start(self._handlers.dispatch))
             discovery = DiscoveryService(
                 identity.secret,
                 self.network_id,
@@ -374,12 +385,32 @@ class Network:
             await discovery.start()
             resources = undo.pop_all()
             self._running = _Running(
-                identity, transport, discovery, tickets, monitoring_address, etcd, resources
+                identity, transport, discovery, tickets, monitoring, etcd, predecessor, resources
             )
         if etcd is not None:
             etcd.front.roster = self._running.roster
         if self._monitoring_app is not None:
             self._monitoring_app.attach(self.monitor())
+
+    async def _when_free(self, predecessor: PredecessorWait, step: Callable[[], Awaitable[T]]) -> T:
+        """Take a step of the start, and repeat it while a predecessor holds what it needs."""
+        while not self._closed:
+            try:
+                return await step()
+            except MosaikError as error:
+                if not await predecessor.should_retry(error):
+                    raise
+        raise NetworkError(f"the network {self.name!r} was closed while it was starting")
+
+    async def _load_identity(self, undo: AsyncExitStack) -> Identity:
+        def load() -> Identity:
+            identity = self._open_identity()
+            if identity is not self._identity_argument:
+                undo.callback(identity.close)
+            return identity
+
+        # A cancelled start must not leave a thread behind that goes on to lock the directory.
+        return await run_to_completion(run_in_thread(load))
 
     async def _start_monitoring(self, undo: AsyncExitStack) -> str | None:
         """Start the monitoring endpoint if it is configured, and return its address."""
@@ -548,6 +579,7 @@ class _GroupsNode:
         self.durable: Final = running.identity.durable
         self.data_dir: Final = network.data_dir
         self.restore_files: Final = running.identity.restore_files
+        self.predecessor: Final = running.predecessor
         self.storage_url: Final = network.storage_url
         self.consensus: Final = network.config.consensus.settings()
         self.snapshots: Final = network.config.snapshots.settings()
@@ -594,6 +626,7 @@ class _Running:
     tickets: NodeTickets | None
     monitoring_address: str | None
     etcd: EtcdServer | None
+    predecessor: PredecessorWait
     resources: AsyncExitStack
     groups: Groups | None = None
     streams: Streams | None = None

@@ -158,7 +158,7 @@ async def test_node_without_data_directory_gets_a_new_id_on_each_start() -> None
 async def test_port_in_use_raises_bind_error_and_releases_resources(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        network = Network("test", listen=address, data_dir=tmp_path)
+        network = Network("test", listen=address, data_dir=tmp_path, predecessor_timeout=0)
         with pytest.raises(
             NetworkError, match=rf"cannot listen on {address}: Address already in use.*listen="
         ):

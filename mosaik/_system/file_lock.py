@@ -4,7 +4,7 @@ The kernel releases the lock when the process ends, and the descriptor is closed
 child would inherit the descriptor and keep the lock alive after the parent's death, so the child
 closes its copy immediately. That does not release the parent's lock.
 
-The file of a `FileLock` holds the owner's process id, for error messages only. It is never deleted,
+The file of a `FileLock` holds the owner's process id, for `mosaik._system.holders`. It is never deleted,
 because two processes could then lock different files with the same name.
 """
 
@@ -16,20 +16,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mosaik._system.files import open_file, read_at, write_at
+from mosaik._system.files import open_file, write_at
 from mosaik._system.forks import ForkSafeLock, around_fork, in_forked_child
 from mosaik._system.fs import is_open_at
+from mosaik._system.holders import Held, Holder, lock_holder, this_process
 
 #: The byte that is locked on Windows. It lies beyond the process id, because a locked byte cannot be read.
 _LOCKED_BYTE: Final = 1 << 30
 
 
-class LockHeld(Exception):
-    """The lock is already held. ``holder`` describes the process that holds it, for error messages."""
-
-    def __init__(self, holder: str) -> None:
-        self.holder: Final = f"process {holder}" if holder.isdigit() else "another process"
-        super().__init__(self.holder)
+class LockHeld(Held):
+    """The lock is already held."""
 
 
 class _Lock:
@@ -67,8 +64,11 @@ class FileLock(_Lock):
         return True
 
     def _lock(self) -> None:
-        with _registry_lock:
-            self._acquire()
+        try:
+            with _registry_lock:
+                self._acquire()
+        except BlockingIOError as error:
+            raise LockHeld(str(self.path), _holder_of(self.path)) from error
         with suppress(OSError):  # a node must be able to start on a full disk
             os.ftruncate(self._descriptor, 0)
             write_at(self._descriptor, str(os.getpid()).encode(), 0)
@@ -77,16 +77,23 @@ class FileLock(_Lock):
         descriptor = open_file(self.path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             _lock_exclusively(descriptor)
-        except BlockingIOError as error:
-            holder = read_at(descriptor, 20, 0).decode("ascii", "replace").strip()
-            os.close(descriptor)
-            raise LockHeld(holder) from error
         except OSError:
             os.close(descriptor)
             raise
         self.release()
         self._descriptor = descriptor
         _held.add(self)
+
+
+def _holder_of(path: Path) -> Holder:
+    noted = None
+    with suppress(OSError, ValueError), path.open("rb", buffering=0) as file:
+        noted = int(file.read(20))
+    if noted == os.getpid():  # A process in another container can have the same id.
+        with _registry_lock:
+            if any(is_open_at(lock._descriptor, path) for lock in list(_held)):
+                return this_process()
+    return lock_holder(path, noted)
 
 
 def _lock_exclusively(descriptor: int) -> None:

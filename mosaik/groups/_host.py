@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
+from mosaik._util.predecessor import PredecessorWait
 from mosaik.discovery import BootstrapStatus
 from mosaik.groups.key_uses import KeyUses
 from mosaik.primitives.encryption import Keys
@@ -50,6 +51,9 @@ class HostNode(Protocol):
 
     @property
     def badges(self) -> Badges: ...
+
+    @property
+    def predecessor(self) -> PredecessorWait: ...
 
     def restore_files(self) -> list[Path]:
         """See `Identity.restore_files`."""

@@ -199,11 +199,10 @@ class DirectoryLock(FileLock):
         try:
             super().__init__(path)
         except LockHeld as error:
-            is_ours = error.holder == f"process {os.getpid()}"
+            remedy = "close its other Network" if error.holder.is_self else "stop it"
             raise ConfigError(
                 f"the data directory {path.parent} is in use by {error.holder}; "
-                f"{'close its other Network' if is_ours else 'stop it'}, or give this node "
-                "another data_dir"
+                f"{remedy}, or give this node another data_dir"
             ) from error
         except OSError as error:
             raise ConfigError(

@@ -7,11 +7,13 @@ each socket is either still in the kernel's queue or already passed to its owner
 
 import asyncio
 import contextlib
+import errno
 import socket
 from collections.abc import Callable
 from typing import Final
 
 from mosaik._system.descriptors import new_socket, track_loop, track_socket, tracking
+from mosaik._system.holders import Held, port_holder
 from mosaik._system.sockets import allow_rebinding, watch_readable
 from mosaik._util.loops import run_in_thread
 from mosaik._util.pacing import Budget
@@ -31,9 +33,11 @@ _ACCEPT_SHARE: Final = 0.15
 async def listening_socket(address: HostPort, setting: str) -> socket.socket:
     """Return a non-blocking TCP socket that listens on an address, or raise `NetworkError`.
 
-    `setting` names the setting that chooses the address, for the error message.
+    `setting` names the setting that chooses the address, for the error message. If the address is in
+    use, the error's cause is a `Held`.
     """
     listener: socket.socket | None = None
+    host = address.host
     try:
         # Not `loop.getaddrinfo`: uvloop's starts a thread pool that breaks a forked child's exit.
         results = await run_in_thread(
@@ -42,6 +46,7 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
             )
         )
         family, _, _, _, sockaddr = results[0]
+        host = str(sockaddr[0])
         listener = new_socket(family, protocol=socket.IPPROTO_TCP)
         allow_rebinding(listener)
         listener.bind(sockaddr)
@@ -50,11 +55,15 @@ async def listening_socket(address: HostPort, setting: str) -> socket.socket:
         if listener is not None:
             with contextlib.suppress(OSError):
                 listener.close()
-        raise NetworkError(
-            f"cannot listen on {address}: {error.strerror}; stop the process that uses "
-            f"it, choose another address with {setting}, or let the system "
-            "choose a port with port 0"
-        ) from error
+        problem = f"cannot listen on {address}: {error.strerror}"
+        remedy = (
+            f"choose another address with {setting}, or let the system choose a port with port 0"
+        )
+        if error.errno != errno.EADDRINUSE:
+            raise NetworkError(f"{problem}; {remedy}") from error
+        holder = await run_in_thread(lambda: port_holder(host, address.port))
+        held = Held(str(address), holder)
+        raise NetworkError(f"{problem} by {holder}; free it, {remedy}") from held
     return listener
 
 

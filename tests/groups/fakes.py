@@ -13,6 +13,7 @@ from unittest import mock
 
 from msgspec.structs import replace
 
+from mosaik._util.predecessor import PredecessorWait
 from mosaik.discovery import BootstrapStatus
 from mosaik.errors import DialError
 from mosaik.groups import ConsensusConfig, GroupKey, Groups
@@ -99,6 +100,7 @@ class FakeNode:
         self.data_dir: Path | None = None
         self.storage_url: str | None = None
         self.encryption_keys: Keys = ()
+        self.predecessor = PredecessorWait()
         self.consensus: dict[str, Any] = {}
         self.snapshots: dict[str, Any] = {}
         self.transport: MemoryTransport = world.hub.bind(self.secret, world.network)

@@ -52,8 +52,10 @@ def read_until_closed(client: socket.socket) -> bytes:
 @needs_posix("the text of EADDRINUSE")
 async def test_busy_port_raises_bind_error_and_releases_the_data_directory(tmp_path: Path) -> None:
     async with served_node() as (first, _):
+        address = first.monitoring_address
+        second = Network("test", data_dir=tmp_path, monitoring=address, predecessor_timeout=0)
         with pytest.raises(NetworkError, match=r"already in use.* or \[monitoring\] listen"):
-            await Network("test", data_dir=tmp_path, monitoring=first.monitoring_address).start()
+            await second.start()
     async with Network("test", data_dir=tmp_path):
         pass
 
@@ -61,7 +63,9 @@ async def test_busy_port_raises_bind_error_and_releases_the_data_directory(tmp_p
 @pytest.mark.slow
 def test_node_command_with_a_busy_port_prints_one_line_and_fails(tmp_path: Path) -> None:
     GroupKey.generate().write_file(tmp_path / "group.key")
-    (tmp_path / "mosaik.toml").write_text('[network]\nname = "a"\n[group]\nkey_file = "group.key"')
+    (tmp_path / "mosaik.toml").write_text(
+        '[network]\nname = "a"\npredecessor_timeout = 0\n[group]\nkey_file = "group.key"'
+    )
     with socket.create_server(("127.0.0.1", 0)) as busy:
         address = f"127.0.0.1:{busy.getsockname()[1]}"
         command = [sys.executable, "-m", "mosaik", "node", "--monitoring", address]

@@ -93,6 +93,7 @@ async def test_node_reports_port_in_use(tmp_path: Path) -> None:
     async with Cluster(tmp_path / "one", nodes=1, consensus=FAST) as first:
         second = Cluster(tmp_path / "two", nodes=1, consensus=FAST)
         second.nodes[0].settings["network"]["listen"] = first.nodes[0].address
+        second.nodes[0].settings["network"]["predecessor_timeout"] = 0
         with pytest.raises(ProcessEnded, match=r"NetworkError|in use"):
             await second.start()
 
@@ -100,6 +101,7 @@ async def test_node_reports_port_in_use(tmp_path: Path) -> None:
 async def test_node_reports_data_directory_in_use(tmp_path: Path) -> None:
     async with Cluster(tmp_path, nodes=1, consensus=FAST):
         second = Cluster(tmp_path, nodes=1, consensus=FAST)
+        second.nodes[0].settings["network"]["predecessor_timeout"] = 0
         with pytest.raises(ProcessEnded, match="is in use by process"):
             await second.start()
 

@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from mosaik._system.forks import ForkSafeLock, in_forked_child
+from mosaik._system.holders import Held, this_process
 from mosaik.errors import ConfigError, StorageClosed, StorageError, StorageLocked
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import short
@@ -68,7 +69,7 @@ def share(
                 f"node {short(opened.peer)} in this process has this store open; give each node a store "
                 f"of its own",
                 url=opened.store.url,
-            )
+            ) from Held(opened.store.url, this_process())
         elif opened.options != options:
             raise ConfigError(
                 f"{opened.store.url} is open in this process with other "

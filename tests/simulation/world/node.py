@@ -9,6 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, Protocol
 
+from mosaik._util.predecessor import PredecessorWait
 from mosaik.discovery import BootstrapStatus, DiscoveryConfig
 from mosaik.discovery.discovery import DiscoveryService
 from mosaik.discovery.wire import PROTOCOL as DISCOVERY
@@ -95,6 +96,7 @@ class _SimHost:
         self.data_dir: Final[Path | None] = None
         self.storage_url: Final[str | None] = None
         self.encryption_keys: Final[Keys] = ()
+        self.predecessor: Final = PredecessorWait()
         self.consensus: Final[dict[str, Any]] = {}
         self.snapshots: Final[dict[str, Any]] = {}
         self._handlers: Final[dict[str, Callable[[Link], Any]]] = {}

@@ -1,0 +1,69 @@
+"""Waiting for the process that a starting node replaces.
+
+Theory of operation
+-------------------
+A server that reloads starts the new process before the old one has ended. The old one releases its
+ports, its stores and its data directory one by one, and in no fixed order if it is killed. So a node
+repeats each step that finds one of them in use, under one deadline that counts from the node's start.
+
+Waiting changes nothing about exclusion. Each attempt takes the same lock as a first attempt, and a
+failed one holds nothing. It polls, because a blocking lock could not be cancelled, and no event tells
+that a port is free.
+
+This process and its ancestors are not predecessors: they release nothing while this one waits.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+from mosaik._system.holders import Held
+from mosaik.errors import MosaikError, StorageLocked
+
+log = logging.getLogger("mosaik.network")
+
+#: Seconds between two attempts.
+_POLL_INTERVAL: Final = 0.1
+_USE_A_CLIENT: Final = "run the node as `mosaik node`, and use a Client"
+_IN_THIS_PROCESS: Final = "A reloader, a second import or a notebook's cell may have run the code that starts a node twice"
+_IN_AN_ANCESTOR: Final = (
+    "which started this process. A reloader (Flask's, Django's) and gunicorn's --preload also run the "
+    "application in a parent that does not serve. Start the node at the first request and not at "
+    f"import, or turn off the reloader or --preload. Or {_USE_A_CLIENT}"
+)
+
+
+class PredecessorWait:
+    """A node's wait for its predecessor. It ends `timeout` seconds after `start`, by the loop's clock."""
+
+    def __init__(self, timeout: float = 0.0, start: float = 0.0) -> None:
+        self._timeout = timeout
+        self._deadline = start + timeout
+        self._has_waited = False
+
+    async def should_retry(self, error: MosaikError) -> bool:
+        """Pause and return True if a predecessor may yet release what `error` found in use.
+
+        If it is in use and waiting cannot help, add the remedy to the error's message.
+        """
+        held = error.__cause__ if isinstance(error.__cause__, Held) else None
+        if held is None and not isinstance(error, StorageLocked):
+            return False
+        remaining = self._deadline - asyncio.get_running_loop().time()
+        if held is not None and held.holder.is_self:
+            message = f"{error}. {_IN_THIS_PROCESS}"
+        elif held is not None and held.holder.is_ancestor:
+            message = f"{held}, {_IN_AN_ANCESTOR}"
+        elif remaining <= 0:
+            message = (
+                f"{error}. A node waits for that until {self._timeout:g} s after its start "
+                f"(predecessor_timeout). Several workers cannot share a node: {_USE_A_CLIENT} in each"
+            )
+        else:
+            if not self._has_waited:
+                self._has_waited = True
+                log.warning("waiting up to %.0f s for a predecessor: %s", remaining, held or error)
+            await asyncio.sleep(min(_POLL_INTERVAL, remaining))
+            return True
+        error.args = (message,)
+        return False
