@@ -32,6 +32,10 @@ class LockHeld(Held):
 class _Lock:
     _descriptor = -1
 
+    def is_on(self, path: Path) -> bool:
+        """Return True if a path leads to the locked file."""
+        return is_open_at(self._descriptor, path)
+
     def release(self) -> None:
         """Release the lock. A second call does nothing."""
         with _registry_lock:
@@ -55,7 +59,7 @@ class FileLock(_Lock):
 
     def restore(self) -> bool:
         """Lock again if the file was deleted or replaced, and return True if so. Raises `OSError`."""
-        if is_open_at(self._descriptor, self.path):
+        if self.is_on(self.path):
             return False
         try:
             self._lock()
@@ -91,7 +95,7 @@ def _holder_of(path: Path) -> Holder:
         noted = int(file.read(20))
     if noted == os.getpid():  # A process in another container can have the same id.
         with _registry_lock:
-            if any(is_open_at(lock._descriptor, path) for lock in list(_held)):
+            if any(lock.is_on(path) for lock in list(_held)):
                 return this_process()
     return lock_holder(path, noted)
 

@@ -41,8 +41,8 @@ class Held(Exception):
     """A lock file, a port or a store is in use. It is the cause of the error that the user gets."""
 
     def __init__(self, resource: str, holder: Holder) -> None:
-        super().__init__(f"{resource} is in use by {holder}")
-        self.resource: Final = resource
+        super().__init__(str(holder))
+        self.problem: Final = f"{resource} is in use by {holder}"
         self.holder: Final = holder
 
 
@@ -65,7 +65,7 @@ def lock_holder(path: Path, noted: int | None) -> Holder:
     if noted is None:
         return Holder()
     if _HAS_PROC:
-        return Holder(f"a process that is not visible here (in its own container or host, {noted})")
+        return Holder(f"a process that is not visible here, as in another container (id {noted})")
     return Holder(f"process {noted}", is_ancestor=noted == os.getppid())
 
 

@@ -18,16 +18,18 @@ import logging
 from typing import Final
 
 from mosaik._system.holders import Held
-from mosaik.errors import MosaikError, StorageLocked
+from mosaik.errors import MosaikError, NetworkError, StorageLocked
 
 log = logging.getLogger("mosaik.network")
 
 #: Seconds between two attempts.
 _POLL_INTERVAL: Final = 0.1
 _USE_A_CLIENT: Final = "run the node as `mosaik node`, and use a Client"
-_IN_THIS_PROCESS: Final = "A reloader, a second import or a notebook's cell may have run the code that starts a node twice"
+_IN_THIS_PROCESS: Final = (
+    "A reloader, a second import or a notebook may have started the node twice"
+)
 _IN_AN_ANCESTOR: Final = (
-    "which started this process. A reloader (Flask's, Django's) and gunicorn's --preload also run the "
+    "That process started this one. A reloader (Flask's, Django's) and gunicorn's --preload also run the "
     "application in a parent that does not serve. Start the node at the first request and not at "
     f"import, or turn off the reloader or --preload. Or {_USE_A_CLIENT}"
 )
@@ -49,20 +51,22 @@ class PredecessorWait:
         held = error.__cause__ if isinstance(error.__cause__, Held) else None
         if held is None and not isinstance(error, StorageLocked):
             return False
+        problem = str(error) if held is None else held.problem
         remaining = self._deadline - asyncio.get_running_loop().time()
         if held is not None and held.holder.is_self:
             message = f"{error}. {_IN_THIS_PROCESS}"
         elif held is not None and held.holder.is_ancestor:
-            message = f"{held}, {_IN_AN_ANCESTOR}"
+            # Another address may be the remedy for a port. Another directory would be another node.
+            message = f"{error if isinstance(error, NetworkError) else problem}. {_IN_AN_ANCESTOR}"
         elif remaining <= 0:
             message = (
-                f"{error}. A node waits for that until {self._timeout:g} s after its start "
-                f"(predecessor_timeout). Several workers cannot share a node: {_USE_A_CLIENT} in each"
+                f"{error}. It was not released within predecessor_timeout ({self._timeout:g} s) of "
+                f"the node's start. Several workers cannot share a node: {_USE_A_CLIENT} in each"
             )
         else:
             if not self._has_waited:
                 self._has_waited = True
-                log.warning("waiting up to %.0f s for a predecessor: %s", remaining, held or error)
+                log.warning("waiting up to %.0f s for a predecessor: %s", remaining, problem)
             await asyncio.sleep(min(_POLL_INTERVAL, remaining))
             return True
         error.args = (message,)

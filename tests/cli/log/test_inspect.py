@@ -147,7 +147,7 @@ def test_locked_store_reports_holding_process(command: str, tmp_path: Path, caps
     url = make_store("sqlite", tmp_path)
     lock = StoreLock(tmp_path / "sqlite.db.lock")
     assert main(["log", command, url]) == 1
-    assert f"process {os.getpid()} has this store open" in capsys.readouterr().err
+    assert f"process {os.getpid()} (this one) has this store open" in capsys.readouterr().err
     lock.release()
     assert main(["log", command, url]) == 0
 

@@ -16,7 +16,9 @@ from tests.storage.support import PEER, Disk, entries, identity, open_disk
 
 def test_lock_error_names_holding_process(tmp_path: Path) -> None:
     lock = StoreLock(tmp_path / "lock")
-    with pytest.raises(StorageLocked, match=f"process {os.getpid()} has this store open"):
+    with pytest.raises(
+        StorageLocked, match=rf"process {os.getpid()} \(this one\) has this store open"
+    ):
         StoreLock(tmp_path / "lock")
     lock.release()
     lock.release()
@@ -74,7 +76,8 @@ def test_forked_child_is_refused_by_lock_of_parent(durable_backend: str, tmp_pat
     with os.fdopen(reader, "rb") as pipe:
         output = pipe.read().decode()
     os.waitpid(child, 0)
-    assert f"process {os.getpid()} has this store open" in output
+    assert output.startswith(f"process {os.getpid()} ")
+    assert "has this store open" in output
     store.log(identity()).append(entries(1))
     store.close()
 
