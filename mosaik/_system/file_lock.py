@@ -93,7 +93,7 @@ def _holder_of(path: Path) -> Holder:
     noted = None
     with suppress(OSError, ValueError), path.open("rb", buffering=0) as file:
         noted = int(file.read(20))
-    if noted == os.getpid():  # A process in another container can have the same id.
+    if noted in (None, os.getpid()):  # A process in another container can have the same id.
         with _registry_lock:
             if any(lock.is_on(path) for lock in list(_held)):
                 return this_process()

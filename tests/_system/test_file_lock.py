@@ -55,7 +55,7 @@ def test_lock_is_acquired_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.Mon
 
     monkeypatch.setattr(file_lock, "write_at", full)
     lock = FileLock(tmp_path / "lock")
-    with pytest.raises(LockHeld, match="in use by"):
+    with pytest.raises(LockHeld, match="this one"):
         FileLock(tmp_path / "lock")
     lock.release()
 
