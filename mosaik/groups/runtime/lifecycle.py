@@ -20,8 +20,8 @@ quorum until a leader has resent them or sent a snapshot. If there is no other v
 The group also ends after `MAX_FAILURES` consecutive failures, at once on an error that reopening
 cannot fix, and if the store cannot be opened at the start. Transient errors, such as a restarting
 database server, a full disk or a lack of file descriptors, do not count and are retried without
-limit, even at the start. A store that is locked at the start is waited for, as long as the node waits
-for its predecessor.
+limit, even at the start. A store that another node has open at the start is waited for, as long as the
+node waits for its predecessor.
 """
 
 from __future__ import annotations
@@ -266,11 +266,12 @@ class RunningGroup:
                 if self.has_ended and self.cause is not None:
                     # The group had already ended for another reason. Keep that one and its cause.
                     raise self.cause from self.cause.__cause__
-                if not self._served and await self.node.predecessor.should_retry(error):
-                    continue
                 corruption = error if isinstance(error, CorruptEntry) else None
                 permanent = isinstance(error, _PERMANENT_ERRORS) or error is self._corruption
                 transient = is_transient(error)
+                ends_start = not (self._served or transient)
+                if ends_start and await self.node.predecessor.should_retry(error):
+                    continue
                 if self._delete_log or permanent or not (self._served or corruption or transient):
                     raise
                 if corruption is not None and await self._try_repair(corruption.index):
