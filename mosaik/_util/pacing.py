@@ -7,6 +7,7 @@ import selectors
 import time
 from collections.abc import Callable, Collection, Coroutine, Generator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 #: After each piece of work that unverified peers control, pause for this multiple of its duration.
@@ -91,8 +92,11 @@ async def run_staggered(
     next_attempt: Callable[[], Coroutine[Any, Any, None] | None],
     delay: Callable[[], float],
     *until: asyncio.Future[Any],
+    extension: Callable[[], float] = lambda: 0.0,
 ) -> None:
     """Start each attempt when another has ended, or after ``delay()`` seconds.
+
+    The delay is prolonged by ``extension()`` seconds, for as long as that is positive.
 
     Return when none is left or one of ``until`` is done, and cancel those that are still running.
     """
@@ -104,7 +108,10 @@ async def run_staggered(
             if not tasks:
                 return
             timeout = None if attempt is None else delay()
-            await asyncio.wait([*tasks, *until], timeout=timeout, return_when="FIRST_COMPLETED")
+            wait = partial(asyncio.wait, [*tasks, *until], return_when="FIRST_COMPLETED")
+            ended, _ = await wait(timeout=timeout)
+            while not ended and (timeout := extension()) > 0:
+                ended, _ = await wait(timeout=timeout)
             for task in [task for task in tasks if task.done()]:
                 tasks.remove(task)
                 task.result()

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import hmac
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
@@ -71,7 +72,10 @@ _CONNECT_TIMEOUT: Final = 3.0
 #: The most handshakes that the clients of one event loop have in progress with one address. Hundreds
 #: at once would delay each other beyond their timeout, and none would complete.
 _MAX_HANDSHAKES: Final = 8
-_handshakes: Final = WeakValueDictionary[tuple[object, str], asyncio.Semaphore]()
+#: After a handshake, the next one should end within this multiple of its duration, and these seconds.
+_PATIENCE_FACTOR: Final = 3
+_MIN_PATIENCE: Final = 0.25
+_MAX_PATIENCE: Final = 2.0
 #: A member is given up after this many checks without a sign of life. They take an election timeout.
 _SILENT_CHECKS: Final = 4
 #: The shortest and the longest time between two checks, in seconds.
@@ -187,6 +191,34 @@ class Connection:
             self.lanes.send_urgent(_PING)
 
 
+class _HandshakeQueue:
+    """The clients of one event loop that connect to one address."""
+
+    def __init__(self) -> None:
+        self._turns = asyncio.Semaphore(_MAX_HANDSHAKES)
+        #: The loop's time by which the next handshake should have ended.
+        self.next_due = 0.0
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncGenerator[None]:
+        now = asyncio.get_running_loop().time
+        async with self._turns:
+            started_at = now()
+            yield
+        patience = _PATIENCE_FACTOR * (now() - started_at)
+        self.next_due = now() + min(max(patience, _MIN_PATIENCE), _MAX_PATIENCE)
+
+
+_queues: Final = WeakValueDictionary[tuple[object, str], _HandshakeQueue]()
+
+
+def patience_with(address: str) -> float:
+    """Return the seconds for which an address still counts as answering this event loop's clients."""
+    loop = asyncio.get_running_loop()
+    queue = _queues.get((loop, address))
+    return 0.0 if queue is None else queue.next_due - loop.time()
+
+
 async def connect(
     transport: Transport, address: str, credentials: Credentials, met: set[PeerId] | None = None
 ) -> Connection:
@@ -198,8 +230,8 @@ async def connect(
         DialError: No member answered, or it cannot serve the client now.
         WrongKey, GroupMismatch, InvalidTicket, PermissionDenied: One side refused the other.
     """
-    queue = (asyncio.get_running_loop(), address)
-    async with _handshakes.setdefault(queue, asyncio.Semaphore(_MAX_HANDSHAKES)):
+    queue = _queues.setdefault((asyncio.get_running_loop(), address), _HandshakeQueue())
+    async with queue.turn():
         link, welcome, expires = await authenticate(
             transport, address, credentials, PROTOCOL, answer_codec, met
         )

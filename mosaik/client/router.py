@@ -32,7 +32,7 @@ from functools import partial
 from typing import Final
 
 from mosaik._util.pacing import Backoff
-from mosaik.client.connection import Connection, Credentials, connect
+from mosaik.client.connection import Connection, Credentials, connect, patience_with
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.client.search import MemberSearch, addresses_of, most_specific
 from mosaik.errors import (
@@ -81,6 +81,7 @@ class Router:
             bootstrap,
             _STAGGER,
             credentials.network if mdns else None,
+            patience_with,
         )
         self._dispatcher = dispatcher
         #: Set when the connection closes or the member's status changes.

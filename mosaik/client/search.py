@@ -5,6 +5,9 @@ accepts. The bootstrap addresses come first. Those that members have named, also
 follow, so that stale ones delay nothing. While the search waits for addresses that do not answer, it
 dials the others again.
 
+The clients of one event loop queue for an address. While that queue moves, the address is not silent, and
+the next one is not dialled. Otherwise each client of a rush would shake hands with every member.
+
 An address may be a DNS name or a load balancer, and stand for many nodes. If the node that answers
 is of no use, the address is therefore dialled again, without the nodes that were met there.
 """
@@ -51,6 +54,7 @@ class MemberSearch(Generic[C]):
         connect: Connects to an address. It skips the peers in the set, and adds the one it meets.
         stagger: Seconds after which the next address is dialled although the last has not answered.
         mdns: The network whose nodes are looked up by mDNS after the known addresses, or None.
+        patience: Returns the seconds for which an address is still worth waiting for after ``stagger``.
     """
 
     def __init__(
@@ -59,7 +63,9 @@ class MemberSearch(Generic[C]):
         bootstrap: Sequence[str],
         stagger: float,
         mdns: Digest | None = None,
+        patience: Callable[[str], float] = lambda _: 0.0,
     ) -> None:
+        self._patience = patience
         self._mdns = mdns
         self._connect = connect
         self._bootstrap = list(bootstrap)
@@ -117,6 +123,7 @@ class MemberSearch(Generic[C]):
         """
         found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
         dialled: set[str] = set()
+        unanswered: set[str] = set()
         networks = [self._mdns] if self._mdns and among is None else []
         redials: list[asyncio.Task[None]] = []
 
@@ -128,7 +135,9 @@ class MemberSearch(Generic[C]):
             return found.done()
 
         async def attempt(address: str) -> None:
+            unanswered.add(address)
             await self._visit(address, set(avoid), offer, on_error)
+            unanswered.discard(address)
             redials.append(asyncio.create_task(redial(address)))
 
         async def redial(address: str) -> None:
@@ -146,7 +155,11 @@ class MemberSearch(Generic[C]):
         stopped = asyncio.create_task((stop or asyncio.Event()).wait())
         try:
             await run_staggered(
-                next_attempt, lambda: max(self._stagger, self._rush()), found, stopped
+                next_attempt,
+                lambda: max(self._stagger, self._rush()),
+                found,
+                stopped,
+                extension=lambda: max(map(self._patience, unanswered), default=0.0),
             )
         except asyncio.CancelledError:
             if found.done():

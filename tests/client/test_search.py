@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from mosaik import Client, ConsensusConfig, Group, GroupKey, Network, Operator
-from mosaik.client import router
+from mosaik.client import connection, router
 from mosaik.client.search import MemberSearch
 from mosaik.config import Config
 from mosaik.errors import DialError, WrongKey
@@ -177,6 +177,35 @@ def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger
     with with_clients() as (_, clients):
         clients.new().run(find)
     assert dialled_at["healthy"] - dialled_at["silent"] == pytest.approx(stagger, abs=0.1)
+
+
+@pytest.mark.parametrize("answers", [48, 24, 0], ids=["healthy", "falls silent", "silent"])
+def test_clients_in_the_queue_of_an_address_dial_the_next_only_if_it_is_silent(
+    answers: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dialled: list[str] = []
+
+    async def authenticate(_: object, address: str, *__: object) -> Any:
+        dialled.append(address)
+        is_silent = address == "first" and dialled.count(address) > answers
+        await asyncio.sleep(600 if is_silent else 0.1)
+        return Mock(), Mock(election_timeout=1.0), 0.0
+
+    async def rush(_: AnyClient) -> None:
+        dispatchers = [Mock(connection=None) for _ in range(48)]
+        routers = [
+            router.Router(AsyncMock(), Mock(machine=None), ["first", "second"], each)
+            for each in dispatchers
+        ]
+        searches = [each._search.find(lambda _: True, print) for each in routers]
+        for each in routers:
+            each._task.cancel()
+        assert all(await asyncio.wait_for(asyncio.gather(*searches), 10))
+
+    with with_clients() as (_, clients):
+        monkeypatch.setattr(connection, "authenticate", authenticate)
+        clients.new().run(rush)
+    assert dialled.count("second") == 48 - answers
 
 
 @pytest.mark.slow
