@@ -61,6 +61,16 @@ def watch_readable(
     return lambda: loop.remove_reader(descriptor)
 
 
+async def until_readable(sock: socket.socket) -> None:
+    """Wait until a socket has data, or its peer has closed it."""
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    unwatch = watch_readable(loop, sock, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        unwatch()
+
+
 class _Poller:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, sock: socket.socket, callback: Callable[[], object]

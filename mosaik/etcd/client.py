@@ -2,12 +2,14 @@
 
 import asyncio
 import ssl
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import cached_property
 from time import thread_time
 from typing import Any, Final
 
 from mosaik._util.pacing import Budget
 from mosaik.groups.clients.admission import Pass
+from mosaik.transport.certificates import RecordReader
 
 #: The bytes that are read from a stranger in one turn.
 _TURN_BYTES: Final = 1024
@@ -32,6 +34,7 @@ class Client:
     is_remote: bool
     name: str | None = None
     login: Pass | None = None
+    _charges: dict[Budget, float] = field(default_factory=dict[Budget, float])
 
     @property
     def needs_password(self) -> bool:
@@ -41,21 +44,49 @@ class Client:
     def is_stranger(self) -> bool:
         return self.is_remote and self.name is None and self.login is None
 
+    def charge(self, budget: Budget, seconds: float) -> None:
+        """Charge work for this client to a budget of the strangers, unless it is known by now."""
+        if self.is_stranger:
+            budget.charge(seconds)
+            self._charges[budget] = self._charges.get(budget, 0.0) + seconds
 
-def meter_strangers(context: ssl.SSLContext, budget: Budget) -> None:
-    """Charge the TLS records of strangers. Set ``client`` on each `SSLObject`.
+    def refund(self) -> None:
+        """Undo the charges of a client that has proved itself, so that honest ones do not slow each other."""
+        while self._charges:
+            budget, seconds = self._charges.popitem()
+            budget.charge(-seconds)
+
+
+def meter_strangers(context: ssl.SSLContext, handshakes: Budget, records: Budget) -> None:
+    """Charge the TLS handshakes and records of strangers. Each `SSLObject` gets a new ``client``.
 
     Records may hold little or no data, so slow reading does not pace them. A costly connection is dropped.
     """
 
-    class Metered(ssl.SSLObject):
-        client = Client(is_remote=True)
+    class Metered(RecordReader):
         _spent = 0.0
+
+        @cached_property
+        def client(self) -> Client:
+            return Client(is_remote=True)
+
+        def do_handshake(self) -> None:
+            # Many connections may get their turn for one byte, and then send the rest together.
+            if handshakes.delay() > _MAX_DELAY:
+                raise ssl.SSLError(ssl.SSL_ERROR_SSL, "too many handshakes at once")
+            began = thread_time()
+            try:
+                super().do_handshake()
+            finally:
+                self.client.charge(handshakes, thread_time() - began)
+            if certificate := self.getpeercert():  # Only a verified one is returned.
+                self.client.name = _common_name(certificate)
+                self.client.refund()
 
         def read(self, len: int = 1024, buffer: Any = None) -> bytes:
             if not self.client.is_stranger:
                 return super().read(len, buffer)
-            if budget.delay() > (0 if self._spent > _DECRYPTION_ALLOWANCE else _MAX_DELAY):
+            if records.delay() > (0 if self._spent > _DECRYPTION_ALLOWANCE else _MAX_DELAY):
                 raise ssl.SSLError(ssl.SSL_ERROR_SSL, "clients without a login send too much")
             began = thread_time()
             try:
@@ -64,17 +95,26 @@ def meter_strangers(context: ssl.SSLContext, budget: Budget) -> None:
                 # As much again goes to the loop and to this code.
                 spent = 2 * (thread_time() - began)
                 self._spent += spent
-                budget.charge(spent)
+                self.client.charge(records, spent)
 
-    context.sslobject_class = type("Metered", (Metered, context.sslobject_class), {})
+    context.sslobject_class = Metered
+
+
+def _common_name(certificate: dict[str, Any]) -> str:
+    """Return the common name of a verified certificate. With none or several, the name is empty."""
+    names = [
+        value for part in certificate["subject"] for kind, value in part if kind == "commonName"
+    ]
+    return names[0] if len(names) == 1 else ""
 
 
 class PacedReader(asyncio.StreamReader):
     """A client's input. Strangers take ``turns``, and parsing their bytes is charged to ``budget``."""
 
-    def __init__(self, limit: int, client: Client, budget: Budget, turns: asyncio.Lock) -> None:
+    def __init__(self, limit: int, budget: Budget, turns: asyncio.Lock) -> None:
         super().__init__(limit)
-        self._client = client
+        #: With TLS, it is replaced by that of the handshake.
+        self.client = Client(is_remote=False)
         self._budget = budget
         self._turns = turns
         self._turn_began: float | None = None
@@ -82,15 +122,15 @@ class PacedReader(asyncio.StreamReader):
     def end_turn(self) -> None:
         """Charge the time since the last read. Call it also when the connection ends."""
         if self._turn_began is not None:
-            self._budget.charge(min(thread_time() - self._turn_began, _MAX_CHARGE))
+            self.client.charge(self._budget, min(thread_time() - self._turn_began, _MAX_CHARGE))
             self._turn_began = None
 
     async def read(self, n: int = -1) -> bytes:
         self.end_turn()
-        if not self._client.is_stranger:
+        if not self.client.is_stranger:
             return await super().read(n)
         data = await super().read(_TURN_BYTES)
-        if data and self._client.is_stranger:
+        if data and self.client.is_stranger:
             async with self._turns:
                 await asyncio.sleep(self._budget.delay())
             self._turn_began = thread_time()

@@ -8,7 +8,7 @@ loop of its own, and uvicorn parses the requests. This module adds the limits th
 * **CPU.** A busy thread slows the node down through the interpreter lock. So the thread pauses after each
   iteration of its loop, in proportion to the CPU time that the iteration took.
 * **Connections.** At the limit, a new connection replaces the one that has gone longest without a response.
-  Idle connections therefore cannot lock out a health probe.
+  Idle connections therefore cannot lock out a health probe. In a rush, the `Listener` first waits for room.
 * **Time and size.** A connection is dropped if it completes no request in time, or sends too much.
 
 `uvicorn.Server` is not used. It has no hook for these limits, and forked children would keep its sockets.
@@ -20,6 +20,7 @@ import asyncio
 import logging
 import socket
 import threading
+import time
 from collections.abc import Collection
 from concurrent.futures import Future
 from functools import partial
@@ -96,24 +97,31 @@ class MonitoringServer:
 
     async def _serve(self) -> None:
         loop = asyncio.get_running_loop()
-        new_connection = partial(_Connection, self._config, self._state, self._connections)
 
-        async def connect(accepted: socket.socket) -> None:
+        async def connect(accepted: socket.socket, connection: _Connection) -> None:
             try:
-                await loop.connect_accepted_socket(new_connection, accepted)
+                await loop.connect_accepted_socket(lambda: connection, accepted)
             except OSError:  # The client has already reset the connection.
+                connection.drop()
                 accepted.close()
 
         async with asyncio.TaskGroup() as connecting:
 
             def accept(accepted: socket.socket) -> None:
-                connecting.create_task(connect(accepted))
+                if len(self._connections) >= MAX_CONNECTIONS:
+                    next(iter(self._connections)).drop()
+                connection = _Connection(self._config, self._state, self._connections)
+                connecting.create_task(connect(accepted, connection))
 
-            listener = Listener(self._listening, accept, self._on_accept_error)
+            listener = Listener(self._listening, accept, self._on_accept_error, self._next_victim)
             await asyncio.wrap_future(self._stop)
             listener.close()
         for connection in list(self._connections):
             connection.drop()
+
+    def _next_victim(self) -> float | None:
+        is_full = len(self._connections) >= MAX_CONNECTIONS
+        return next(iter(self._connections)).unanswered_since if is_full else None
 
     def _on_accept_error(self, error: OSError) -> None:
         self._log.warning("the monitoring endpoint cannot accept a connection: %s", error)
@@ -146,12 +154,16 @@ class _Connection(H11Protocol):
         self._open = connections
         self._received = 0
         self._timer: asyncio.TimerHandle | None = None
+        self._is_connected = False
+        #: When it was accepted, until its first response.
+        self.unanswered_since: float | None = time.monotonic()
+        self._renew_limits()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as in uvicorn
         super().connection_made(transport)
-        if len(self._open) >= MAX_CONNECTIONS:
-            next(iter(self._open)).drop()
-        self._renew_limits()
+        self._is_connected = True
+        if self not in self._open:
+            transport.abort()
 
     def data_received(self, data: bytes) -> None:
         self._received += len(data)
@@ -161,6 +173,7 @@ class _Connection(H11Protocol):
             super().data_received(data)
 
     def on_response_complete(self) -> None:
+        self.unanswered_since = None
         if self in self._open:
             self._renew_limits()
         super().on_response_complete()
@@ -172,7 +185,8 @@ class _Connection(H11Protocol):
     def drop(self) -> None:
         """Close the connection without waiting for the client to read."""
         self._unregister()
-        self.transport.abort()
+        if self._is_connected:
+            self.transport.abort()
 
     def _renew_limits(self) -> None:
         self._unregister()

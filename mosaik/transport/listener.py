@@ -1,4 +1,9 @@
-"""An accept loop that does not leak sockets when it is stopped.
+"""An accept loop that holds back a rush, and does not leak sockets when it is stopped.
+
+At a port's limit, a new connection replaces one that has not proved anything, so that idle ones lock nobody
+out. In a rush, that would close honest connections before their first request is read. So while the one to be
+replaced is young, new ones stay in the kernel's queue. That wait has a budget, which a flood uses up: it can
+delay others by `_GRACE` at its start, and is then accepted and replaced at full speed.
 
 `loop.sock_accept` in a task can leak: if the task is cancelled in the iteration in which a
 connection arrives, the accepted socket is dropped without being closed. With a reader callback,
@@ -9,6 +14,7 @@ import asyncio
 import contextlib
 import errno
 import socket
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -28,6 +34,10 @@ _ACCEPT_BATCH: Final = 16
 #: The share of the loop's time for accepting. It is large, because a connection that waits in the
 #: kernel's queue cannot be told from a stranger's.
 _ACCEPT_SHARE: Final = 0.15
+#: Seconds for which a connection is young, and the most for which a quiet port waits for young ones.
+_GRACE: Final = 1.0
+#: Seconds between the checks for room during that wait.
+_ROOM_POLL: Final = 0.01
 
 
 async def listening_socket(address: HostPort, setting: str) -> socket.socket:
@@ -72,6 +82,9 @@ class Listener:
 
     `on_accept` gets each accepted socket, which is non-blocking, and must close it. If it returns True,
     the next connection waits for the next iteration of the event loop.
+
+    `next_victim` returns the `time.monotonic` at which the connection was accepted that a further one would
+    replace. It returns None if there is room, or if that connection has had its answer.
     """
 
     def __init__(
@@ -79,8 +92,11 @@ class Listener:
         listening: socket.socket,
         on_accept: Callable[[socket.socket], bool | None],
         on_error: Callable[[OSError], None],
+        next_victim: Callable[[], float | None] = lambda: None,
     ) -> None:
         self._socket = listening
+        self._next_victim = next_victim
+        self._patience = Budget(burst=_GRACE)
         self._on_accept = on_accept
         self._on_error = on_error
         self._loop = asyncio.get_running_loop()
@@ -104,8 +120,17 @@ class Listener:
         with self._budget.spending():
             self._accept_pending()
 
+    def _must_wait_for_room(self) -> bool:
+        accepted_at = self._next_victim()
+        is_young = accepted_at is not None and time.monotonic() < accepted_at + _GRACE
+        return is_young and not self._patience.delay()
+
     def _accept_pending(self) -> None:
         for _ in range(_ACCEPT_BATCH):
+            if self._must_wait_for_room():
+                self._patience.charge(_ROOM_POLL)
+                self._pause(_ROOM_POLL)
+                return
             try:
                 with tracking:
                     accepted_socket, _ = self._socket.accept()

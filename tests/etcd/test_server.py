@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import hpack
@@ -149,11 +150,30 @@ async def test_silent_connection_makes_room_for_a_client(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "MAX_OPENING", 1)
+    monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
     reader, writer = await asyncio.open_connection(*HostPort.parse(member.address))
     async with connect(member.address) as client:
         await client.call("Status")
     assert await asyncio.wait_for(reader.read(), 20) == b""
     writer.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["gateway", "grpc"])
+async def test_clients_that_all_connect_before_their_first_request_are_answered(
+    member: Member, protocol: str
+) -> None:
+    async with AsyncExitStack() as stack:
+        if protocol == "grpc":
+            clients = [await stack.enter_async_context(connect(member.address)) for _ in range(300)]
+            await asyncio.gather(*(client.call("Status") for client in clients))
+            return
+        address = HostPort.parse(member.address)
+        streams = [await asyncio.open_connection(*address) for _ in range(300)]
+        for _, writer in streams:
+            stack.callback(writer.close)
+            writer.write(b"GET /version HTTP/1.0\r\n\r\n")
+        assert {await reader.readline() for reader, _ in streams} == {b"HTTP/1.1 200 OK\r\n"}
 
 
 async def test_budget_ends_the_call_that_holds_the_most(

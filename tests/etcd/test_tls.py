@@ -201,9 +201,9 @@ async def test_handshakes_wait_for_their_budget(
 ) -> None:
     server = member.network._started().etcd
     assert server is not None
-    charged, delays = list[float](), [0.0, 0.001, 0.001]
+    charged, delays = list[float](), [0.0, *[0.001] * 10]
     monkeypatch.setattr(server._handshakes, "charge", charged.append)
-    monkeypatch.setattr(server._handshakes, "delay", delays.pop)
+    monkeypatch.setattr(server._handshakes, "delay", lambda: delays.pop() if delays else 0.0)
     async with connect(member.address, authority.context("reader")):
         assert not delays
         await until(lambda: charged)

@@ -23,6 +23,7 @@ from mosaik.errors import NetworkError
 from mosaik.machines import Map
 from mosaik.monitoring import server
 from mosaik.testing import Cluster
+from mosaik.transport import listener
 from mosaik.transport.address import HostPort
 from tests.monitoring.endpoint import get_until, http_client, join, served_node
 from tests.platforms import needs_posix
@@ -141,6 +142,17 @@ async def test_new_connection_at_the_limit_replaces_the_oldest(
             assert read_until_closed(oldest) == b""
             newer.sendall(b"\r\n")
             assert newer.recv(4096).startswith(b"HTTP/1.1 200")
+
+
+async def test_rush_beyond_the_limit_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "MAX_CONNECTIONS", 2)
+    monkeypatch.setattr(listener, "_GRACE", 600.0)
+    async with served_node() as (network, _):
+        with ExitStack() as stack:
+            clients = [stack.enter_context(connection(network)) for _ in range(20)]
+            for client in clients:
+                client.sendall(REQUEST)
+            assert {client.recv(12) for client in clients} == {b"HTTP/1.1 200"}
 
 
 async def test_group_commits_while_every_connection_is_stuck_in_a_request() -> None:

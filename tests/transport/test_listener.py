@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import gc
 import socket
+import time
+from contextlib import ExitStack, closing
 
 import pytest
 
+from mosaik.transport import listener as listener_module
 from mosaik.transport.listener import Listener
-from tests.waiting import turns
+from tests.waiting import turns, until
 
 
 def listening() -> socket.socket:
@@ -81,3 +84,34 @@ async def test_listener_resumes_after_accept_error(monkeypatch: pytest.MonkeyPat
     sock.close()
     client.close()
     listener.close()
+
+
+@pytest.mark.parametrize("age", [None, 600.0], ids=["room", "old"])
+async def test_new_connection_waits_only_while_it_would_replace_a_young_one(
+    age: float | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listener_module, "_GRACE", 600.0)
+    server, accepted, ages = listening(), list[socket.socket](), [age, 0.0, 0.0]
+
+    def next_victim() -> float | None:
+        current = ages.pop() if len(ages) > 1 else ages[0]
+        return None if current is None else time.monotonic() - current
+
+    listener = Listener(server, accepted.append, print, next_victim)
+    with closing(listener), socket.create_connection(server.getsockname()):
+        await until(lambda: len(ages) < 3)
+        assert not accepted
+        await until(lambda: accepted)
+    accepted[0].close()
+
+
+async def test_flood_of_young_connections_uses_up_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener_module, "_GRACE", 0.05)
+    server, accepted = listening(), list[socket.socket]()
+    listener = Listener(server, accepted.append, print, lambda: time.monotonic() + 600)
+    with closing(listener), ExitStack() as stack:
+        for _ in range(50):
+            stack.enter_context(socket.create_connection(server.getsockname()))
+        await until(lambda: len(accepted) == 50)
+    for sock in accepted:
+        sock.close()
