@@ -200,13 +200,17 @@ class _HandshakeQueue:
         self.next_due = 0.0
 
     @asynccontextmanager
-    async def turn(self) -> AsyncGenerator[None]:
+    async def turn(self, deferral: Callable[[], float]) -> AsyncGenerator[None]:
         now = asyncio.get_running_loop().time
-        async with self._turns:
-            started_at = now()
-            yield
-        patience = _PATIENCE_FACTOR * (now() - started_at)
-        self.next_due = now() + min(max(patience, _MIN_PATIENCE), _MAX_PATIENCE)
+        while True:
+            async with self._turns:
+                if (delay := deferral()) <= 0:
+                    started_at = now()
+                    yield
+                    patience = _PATIENCE_FACTOR * (now() - started_at)
+                    self.next_due = now() + min(max(patience, _MIN_PATIENCE), _MAX_PATIENCE)
+                    return
+            await asyncio.sleep(delay)
 
 
 _queues: Final = WeakValueDictionary[tuple[object, str], _HandshakeQueue]()
@@ -220,18 +224,23 @@ def patience_with(address: str) -> float:
 
 
 async def connect(
-    transport: Transport, address: str, credentials: Credentials, met: set[PeerId] | None = None
+    transport: Transport,
+    address: str,
+    credentials: Credentials,
+    met: set[PeerId] | None = None,
+    deferral: Callable[[], float] = lambda: 0.0,
 ) -> Connection:
     """Connect to the member at an address. Both sides prove that they know the group key.
 
-    The nodes in ``met`` are skipped, and the one that answers is added to it.
+    The nodes in ``met`` are skipped, and the one that answers is added to it. If ``deferral()`` is positive
+    when its turn comes, the dial queues again after that many seconds.
 
     Raises:
         DialError: No member answered, or it cannot serve the client now.
         WrongKey, GroupMismatch, InvalidTicket, PermissionDenied: One side refused the other.
     """
     queue = _queues.setdefault((asyncio.get_running_loop(), address), _HandshakeQueue())
-    async with queue.turn():
+    async with queue.turn(deferral):
         link, welcome, expires = await authenticate(
             transport, address, credentials, PROTOCOL, answer_codec, met
         )

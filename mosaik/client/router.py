@@ -76,8 +76,10 @@ class Router:
         mdns: bool = False,
     ) -> None:
         self._transport = transport
-        self._search = MemberSearch(
-            lambda address, met: connect(transport, address, credentials, met),
+        self._search: MemberSearch[Connection] = MemberSearch(
+            lambda address, met: connect(
+                transport, address, credentials, met, partial(self._search.deferral, address)
+            ),
             bootstrap,
             _STAGGER,
             credentials.network if mdns else None,

@@ -18,7 +18,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from mosaik._util.pacing import jittered, run_staggered
@@ -71,6 +71,8 @@ class MemberSearch(Generic[C]):
         self._bootstrap = list(bootstrap)
         self._stagger = stagger
         self._learned: list[str] = []
+        #: The addresses that the latest search still waits for, in the order of its dials.
+        self._unanswered: list[str] = []
         self._rush_ends = 0.0
         self._busy_until = 0.0
 
@@ -100,6 +102,11 @@ class MemberSearch(Generic[C]):
         """Return the seconds for which a slow answer is normal, and more dials would only slow it."""
         return max(0.0, self._rush_ends - asyncio.get_running_loop().time())
 
+    def deferral(self, address: str) -> float:
+        """Return the seconds for which a queued dial can wait, because an earlier address answers."""
+        earlier = takewhile(address.__ne__, self._unanswered)
+        return max(map(self._patience, earlier), default=0.0)
+
     def shared(self) -> list[str]:
         """Return the bootstrap addresses that are no member's own, and may stand for several."""
         return [address for address in self._bootstrap if address not in self._learned]
@@ -123,7 +130,7 @@ class MemberSearch(Generic[C]):
         """
         found: asyncio.Future[C] = asyncio.get_running_loop().create_future()
         dialled: set[str] = set()
-        unanswered: set[str] = set()
+        unanswered = self._unanswered = list[str]()
         networks = [self._mdns] if self._mdns and among is None else []
         redials: list[asyncio.Task[None]] = []
 
@@ -135,9 +142,9 @@ class MemberSearch(Generic[C]):
             return found.done()
 
         async def attempt(address: str) -> None:
-            unanswered.add(address)
+            unanswered.append(address)
             await self._visit(address, set(avoid), offer, on_error)
-            unanswered.discard(address)
+            unanswered.remove(address)
             redials.append(asyncio.create_task(redial(address)))
 
         async def redial(address: str) -> None:

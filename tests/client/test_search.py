@@ -179,16 +179,20 @@ def test_slow_handshake_does_not_let_a_silent_address_hold_up_the_search(stagger
     assert dialled_at["healthy"] - dialled_at["silent"] == pytest.approx(stagger, abs=0.1)
 
 
-@pytest.mark.parametrize("answers", [48, 24, 0], ids=["healthy", "falls silent", "silent"])
+@pytest.mark.parametrize(
+    ("answers", "duration", "redials"),
+    [(48, 0.1, 0), (24, 0.1, 24), (0, 0.1, 48), (48, 0.6, 8)],
+    ids=["healthy", "falls silent", "silent", "slow"],
+)
 def test_clients_in_the_queue_of_an_address_dial_the_next_only_if_it_is_silent(
-    answers: int, monkeypatch: pytest.MonkeyPatch
+    answers: int, duration: float, redials: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dialled: list[str] = []
 
     async def authenticate(_: object, address: str, *__: object) -> Any:
         dialled.append(address)
         is_silent = address == "first" and dialled.count(address) > answers
-        await asyncio.sleep(600 if is_silent else 0.1)
+        await asyncio.sleep(600 if is_silent else duration)
         return Mock(), Mock(election_timeout=1.0), 0.0
 
     async def rush(_: AnyClient) -> None:
@@ -205,7 +209,7 @@ def test_clients_in_the_queue_of_an_address_dial_the_next_only_if_it_is_silent(
     with with_clients() as (_, clients):
         monkeypatch.setattr(connection, "authenticate", authenticate)
         clients.new().run(rush)
-    assert dialled.count("second") == 48 - answers
+    assert dialled.count("second") == redials
 
 
 @pytest.mark.slow
