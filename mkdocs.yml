@@ -158,4 +158,5 @@ nav:
       - explanation/failed-commands.md
       - explanation/storage-faults.md
       - explanation/network.md
+      - explanation/busy-applications.md
       - explanation/testing.md

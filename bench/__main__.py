@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench import encryption, machines, many_groups, monitoring, snapshots
+from bench import busy, encryption, machines, many_groups, monitoring, snapshots
 from bench import failures as failing
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
@@ -224,6 +224,10 @@ def _encryption(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(measured))
 
 
+def _busy(options: argparse.Namespace) -> Report:
+    return Report.of_tables(run_async(busy.run(options.stores[-1], runs=options.runs)))
+
+
 def _streams(options: argparse.Namespace) -> Report:
     from bench.streams.compare import run  # It needs the rivals' libraries.
 
@@ -244,6 +248,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "failover": _failover,
     "many-groups": _many_groups,
     "monitoring": _monitoring,
+    "busy": _busy,
     "streams": _streams,
     "flood": _flood,
     "encryption": _encryption,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 import msgspec
 
+from mosaik._util.gil import BackgroundPauses
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.predecessor import PredecessorWait
 from mosaik._util.validation import check_node_name, seconds
@@ -360,6 +361,7 @@ class Network:
                 load = partial(read_keys, files, self._allow_group_access)
                 self._encryption_keys = await run_in_thread(load)
             identity = await self._when_free(predecessor, lambda: self._load_identity(undo))
+            undo.callback(BackgroundPauses().stop)
             monitoring = await self._when_free(predecessor, lambda: self._start_monitoring(undo))
             etcd = await self._when_free(predecessor, lambda: self._start_etcd(undo))
             transport = self._make_transport(identity.secret, self.network_id)

@@ -32,6 +32,9 @@ SLOW_RULES: Final = frozenset(
     | {"SPACE-01", "SPACE-02", "SPACE-04"}
 )
 
+# A loaded machine must not make one test change the interpreter for the next, or log about it.
+os.environ["MOSAIK_KEEP_SWITCH_INTERVAL"] = "1"
+
 
 @pytest.hookimpl(tryfirst=True)  # before pytest applies -m
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

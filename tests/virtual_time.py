@@ -31,6 +31,7 @@ from typing import Final, NoReturn
 
 import pytest
 
+from mosaik._util import gil
 from mosaik._util.logging import RateLimitedLog
 from mosaik.streams import handles
 
@@ -125,6 +126,9 @@ def virtual_time() -> Generator[None]:
         used_logs.add(log)
         _real_warning(log, template, *values, exc_info=exc_info)
 
+    def set_no_timer(*_arguments: object) -> None:
+        """Pauses for threads follow the real clock, on which this loop always looks busy."""
+
     def refuse(*_arguments: object, **_options: object) -> NoReturn:
         pytest.fail("a child process cannot follow virtual time; mark this test real_time")
 
@@ -137,6 +141,8 @@ def virtual_time() -> Generator[None]:
         patch.setattr(selectors.DefaultSelector, "select", select)
         patch.setattr(subprocess.Popen, "__init__", refuse)
         patch.setattr(RateLimitedLog, "warning", warning)
+        patch.setattr(gil.LockSharer, "_set_timer", set_no_timer)
+        patch.setattr(gil, "_pause", lambda: 0.0)
         yield
     # The clock goes back now, which would silence these logs in the next tests.
     for log in used_logs:

@@ -6,12 +6,14 @@ import asyncio
 import os
 import selectors
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
+from concurrent.futures import Executor
 from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from mosaik._system.gevent import unpatched
+from mosaik._util.gil import sharer_of
 from mosaik._util.threads import LastingExecutor, has_main_thread_ended
 from mosaik.errors import ConfigError
 
@@ -78,22 +80,24 @@ def io_executor(resource: Hashable) -> LastingExecutor:
 
 async def run_io(resource: Hashable, function: Callable[[], T]) -> T:
     """Like `run_in_thread`, for a function that hangs if ``resource`` does."""
-    return await asyncio.get_running_loop().run_in_executor(io_executor(resource), function)
+    return await start_in_thread(io_executor(resource), function)
 
 
-def start_in_thread(
-    loop: asyncio.AbstractEventLoop, function: Callable[[], T]
-) -> asyncio.Future[T]:
-    """Start a function in the loop's default executor, which the simulator replaces.
+def start_in_thread(executor: Executor | None, function: Callable[[], T]) -> asyncio.Future[T]:
+    """Do the running loop's ``run_in_executor``, and share the interpreter lock until the result.
 
-    Python's executor refuses work after the main thread has ended. One of mosaik's then takes it.
+    The default executor, which the simulator replaces, refuses work after the main thread has ended. One of
+    mosaik's then takes it.
     """
+    loop = asyncio.get_running_loop()
     try:
-        return loop.run_in_executor(None, function)
+        job = loop.run_in_executor(executor, function)
     except RuntimeError:
-        if not has_main_thread_ended():
+        if executor is not None or not has_main_thread_ended():
             raise
-    return loop.run_in_executor(io_executor(loop), function)
+        job = loop.run_in_executor(io_executor(loop), function)
+    sharer_of(loop).follow(job)
+    return job
 
 
 async def run_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -103,7 +107,7 @@ async def run_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.
     `run_to_completion` to wait for it.
     """
     bound = partial(copy_context().run, partial(function, *args, **kwargs))
-    return await start_in_thread(asyncio.get_running_loop(), bound)
+    return await start_in_thread(None, bound)
 
 
 async def run_to_completion(work: Awaitable[T]) -> T:

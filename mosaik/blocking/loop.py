@@ -48,6 +48,7 @@ from mosaik._system.gevent import Latch, forward_logs, has_gevent, native_rlock,
 from mosaik._util.loops import new_event_loop
 from mosaik._util.threads import LastingExecutor
 from mosaik.blocking.limits import Limit
+from mosaik.blocking.switch_interval import StarvationWatch
 from mosaik.errors import ConfigError, GroupTerminated
 
 T = TypeVar("T")
@@ -209,6 +210,7 @@ class LoopThread:
                 loop = new_event_loop()
                 _set_default_executor(loop)
                 track_loop(loop)
+                loop.call_soon(StarvationWatch(self._tasks, self.at_exit).start)
                 self._loop = loop
                 unpatched(_thread, "start_new_thread")(self._serve, (loop,))
                 if has_gevent():  # No greenlet runs during the exit.

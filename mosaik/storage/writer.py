@@ -39,7 +39,8 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 import msgspec
 
 from mosaik._system.forks import ForkSafeLock, in_forked_child
-from mosaik._util.loops import io_executor
+from mosaik._util.gil import sharer_of
+from mosaik._util.loops import io_executor, start_in_thread
 from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
@@ -240,7 +241,9 @@ def _deliver(completions: list[tuple[WriteRequest | Job, Any]]) -> None:
 
 
 def _call(loop: asyncio.AbstractEventLoop, calls: list[tuple[Callable[[Any], None], Any]]) -> None:
+    sharer = sharer_of(loop)
     for done, outcome in calls:
+        sharer.end()
         try:
             done(outcome)
         except Exception as error:  # noqa: BLE001  # one callback's fault is not the next one's
@@ -320,7 +323,7 @@ class Writer:
         """
         attempt = _OpenAttempt(opener)
         executor = io_executor(name)
-        opened = asyncio.get_running_loop().run_in_executor(executor, attempt.open)
+        opened = start_in_thread(executor, attempt.open)
         try:
             store = await asyncio.shield(opened)
         except asyncio.CancelledError:
@@ -407,6 +410,7 @@ class Writer:
             raise StorageClosed("the writer of this store was closed")
         if self._pid != os.getpid():
             raise StorageClosed("a store cannot be used in a forked process")
+        sharer_of(item.loop).begin()
         self.worker.submit(item)
 
 

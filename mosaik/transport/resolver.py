@@ -8,7 +8,6 @@ takes. In the event loop's default executor, slow lookups would block store oper
 application.
 """
 
-import asyncio
 import random
 import socket
 from contextlib import suppress
@@ -16,6 +15,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from mosaik._system.gevent import unpatched
+from mosaik._util.loops import start_in_thread
 from mosaik._util.threads import LastingExecutor
 from mosaik.transport.address import HostPort
 
@@ -36,8 +36,7 @@ class Resolver:
         with suppress(ValueError):  # a host name
             ip_address(address.host)
             return [address.host]
-        loop = asyncio.get_running_loop()
-        results = await loop.run_in_executor(self._threads, _getaddrinfo, address)
+        results = await start_in_thread(self._threads, lambda: _getaddrinfo(address))
         hosts = list(dict.fromkeys(results))
         return random.sample(hosts, min(len(hosts), _MAX_HOSTS))
 

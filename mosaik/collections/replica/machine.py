@@ -152,4 +152,4 @@ class CollectionMachine(StateMachine[Write[Result], None, Result], Generic[S]):
         replaced, self.visible = self.visible, self._contents
         if replaced is not self.visible and len(replaced):
             # Freeing a million items at once would stall the event loop.
-            start_in_thread(self._loop, replaced.free)
+            start_in_thread(None, replaced.free)

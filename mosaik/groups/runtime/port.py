@@ -6,6 +6,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple
 
+from mosaik._util.gil import sharer_of
 from mosaik.consensus import (
     Accepted,
     Consensus,
@@ -75,6 +76,7 @@ class CorePort:
         self.activity: Final = Activity(config.group_id)
         self.publisher: Final = StatePublisher(self.activity, state, self.bonds)
         self.turns: Final = Turns(asyncio.get_running_loop(), lambda: self.guarded(self.on_turn))
+        self.sharer: Final = sharer_of(asyncio.get_running_loop())
         self.core: Consensus | None = None
         self.log_io: LogIO | None = None
         self.view: View | None = None

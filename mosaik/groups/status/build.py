@@ -127,7 +127,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         commit_index=running.state.commit_index,
         applied=running.host.applier.applied,
         has_quorum=_has_quorum(running, view),
-        problems=tuple(problem.code for problem in own_problems(running, view)),
+        problems=tuple(problem.code for problem in islice(own_problems(running, view), 16)),
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
         draining=running.state.draining.value,
         old_key_uses=old_key_uses(running),

@@ -143,6 +143,19 @@ CATALOG: Final = {
         "The latest write to the store took more than {seconds:g} s.",
         "Check the disk or the database server. A leader hands over if the others are much faster.",
     ),
+    "loop_delayed": (
+        "warning",
+        "Other work keeps this node's event loop busy, so it runs about {ms:.0f} ms late and delays writes.",
+        "Split long computations with `await asyncio.sleep(0)` or move them to another process. Or run "
+        "`mosaik node` and connect with a `Client`. If this is `mosaik node`, it is overloaded.",
+    ),
+    "threads_delayed": (
+        "warning",
+        "Other threads hold the interpreter lock, so this node's event loop and its writer wait about "
+        "{ms:.0f} ms for it in each step of a write.",
+        "Move the computation to another process, or call `sys.setswitchinterval(0.0002)`. Or run "
+        "`mosaik node` and connect with a `Client`.",
+    ),
     "snapshot_failed": (
         "warning",
         "The last attempt to take a snapshot failed with {error}, so the log keeps growing.",
@@ -292,6 +305,9 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
     yield from _upgrade_problems(running, view)
+    if delay := running.port.sharer.delay:
+        code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
+        yield problem(code, ms=delay.seconds * 1000)
 
 
 def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:

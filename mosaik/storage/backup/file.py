@@ -1,5 +1,6 @@
 """Name the file of a backup, and write it so that it appears complete or not at all."""
 
+import asyncio
 import errno
 import os
 from collections.abc import AsyncIterator, Callable
@@ -9,6 +10,7 @@ from typing import Final
 
 from mosaik._system.files import open_movable
 from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._util.gil import sharer_of
 from mosaik._util.loops import io_executor, run_io
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable
 from mosaik.primitives.ids import short
@@ -39,6 +41,8 @@ async def write_backup(
     Until then, its name has the suffix ``.part``. Returns its size in bytes.
     """
     partial = path.with_name(path.name + ".part")
+    sharer = sharer_of(asyncio.get_running_loop())
+    sharer.begin()  # aiofiles writes in threads.
     try:
         if await run_io(path.parent, path.exists):
             raise _already_exists(path)
@@ -52,6 +56,8 @@ async def write_backup(
         if error.errno in _DISK_FULL:
             raise StorageFull(f"there is no space for the backup at {path}") from error
         raise StorageUnavailable(f"{path} cannot be written: {error.strerror or error}") from error
+    finally:
+        sharer.end()
 
 
 async def _write(

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, Awaitable
 from contextlib import aclosing
 from typing import Final, TypeVar
 
+from mosaik._util.gil import LockSharer, sharer_of
 from mosaik.storage.snapshots.contract import SnapshotStore
 
 log = logging.getLogger("mosaik.storage")
@@ -22,6 +23,7 @@ class StallWatch:
     def __init__(self, store: SnapshotStore) -> None:
         self._store: Final = store
         self._timers: Final[dict[object, asyncio.TimerHandle]] = {}
+        self._sharers: Final[dict[object, LockSharer]] = {}
         self._stalled: Final[set[object]] = set()
 
     @property
@@ -59,12 +61,16 @@ class StallWatch:
 
     def _start(self, call: object) -> None:
         loop = asyncio.get_running_loop()
+        if call not in self._sharers:  # The store may use threads, as aiofiles does.
+            self._sharers[call] = sharer_of(loop)
+            self._sharers[call].begin()
         self._timers[call] = loop.call_later(STALL_TIMEOUT, self._on_stall, call)
 
     def _stop(self, call: object) -> None:
         self._stalled.discard(call)
         if (timer := self._timers.pop(call, None)) is not None:
             timer.cancel()
+            self._sharers.pop(call).end()
 
     def _on_stall(self, call: object) -> None:
         if not self._stalled:

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from mosaik._system.files import read_at
+from mosaik._util.gil import LockSharer
 from mosaik.consensus import Consensus
 from mosaik.coordination import lock
 from mosaik.groups.bonds import quiescence
@@ -78,6 +79,9 @@ def patch_system(
     def sync_data(descriptor: int) -> None:
         context.synced_files[descriptor] = read_at(descriptor, os.fstat(descriptor).st_size, 0)
 
+    def has_no_threads(*_: object) -> None:
+        """A simulated process need not share the interpreter lock."""
+
     def owner(_: object) -> str:
         return "a simulated process"
 
@@ -89,6 +93,8 @@ def patch_system(
         (time, "time", lambda: wall_ms() / 1000),
         (os, "urandom", context.entropy.randbytes),
         (watermark, "sync_data", sync_data),
+        (LockSharer, "begin", has_no_threads),
+        (LockSharer, "follow", has_no_threads),
         (writer, "Worker", create_worker),
         (log_open, "open_unrecorded", open_store),
         (log_open, "_NEWEST_ENTRIES", context.scenario.tail_entries),

@@ -21,7 +21,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from mosaik._util.loops import run_in_thread, run_to_completion
+from mosaik._util.loops import run_in_thread, run_to_completion, start_in_thread
 from mosaik._util.threads import LastingExecutor
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
@@ -243,7 +243,7 @@ async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) ->
     # This thread waits for reads that run in the shared pool. If it ran there too, a few groups
     # that restore at once would occupy the whole pool and deadlock.
     executor = LastingExecutor(1, "mosaik restore")
-    running = asyncio.get_running_loop().run_in_executor(executor, work)
+    running = start_in_thread(executor, work)
     try:
         await asyncio.wait([running])
     except asyncio.CancelledError:

@@ -112,7 +112,7 @@ class MachineLeader:
             self._alarm.poll(timer, now, port.core.log_time(now))
 
     def _spawn(self, function: Callable[[], None]) -> None:
-        start_in_thread(self._loop, function).add_done_callback(lambda _: self._port.wake())
+        start_in_thread(None, function).add_done_callback(lambda _: self._port.wake())
 
     def _on_failed(self, index: int, command: object, error: BaseException) -> None:
         activity = self._port.activity

@@ -1,0 +1,74 @@
+"""Shortening the interpreter's switch interval once the application starves the background loop.
+
+mosaik can make a loop pause only if it runs on that loop; see `mosaik._util.gil`. The background loop of
+the blocking API competes with code that mosaik cannot reach. A thread that computes makes it wait for a
+whole switch interval after each system call. A busy event loop can stop it altogether, with its
+heartbeats and lease renewals. Only a shorter interval helps there, and that affects the whole process. So
+it is changed only after the loop was seen to starve. It stays changed, because a starved thread cannot act.
+"""
+
+import asyncio
+import logging
+import os
+import sys
+from collections.abc import Sized
+from typing import Final
+
+from mosaik._util.gil import Usage
+
+#: The environment variable that forbids the change.
+_KEEP_VARIABLE: Final = "MOSAIK_KEEP_SWITCH_INTERVAL"
+#: The intervals that are tried in turn, in seconds. One must be shorter than the other loop's iterations.
+_INTERVALS: Final = (0.0002, 0.00002)
+#: Seconds between two probes.
+_PROBE_INTERVAL: Final = 0.1
+#: The lateness in seconds from which a probe counts: while a call waits and the interval is longer than
+#: that, and otherwise.
+_LATE_FOR_CALLS: Final = 0.002
+_LATE: Final = 0.05
+#: The seconds for which probes must be late, beyond those for which they are on time.
+_PATIENCE: Final = 0.5
+
+
+class StarvationWatch:
+    """Probes the running loop. The arguments are live views of its blocking calls and its open handles."""
+
+    def __init__(self, calls: Sized, handles: Sized) -> None:
+        self._calls = calls
+        self._handles = handles
+        self._starved_for = 0.0
+
+    def start(self) -> None:
+        if os.environ.get(_KEEP_VARIABLE, "") in ("", "0"):
+            asyncio.get_running_loop().call_later(_PROBE_INTERVAL, self._probe, Usage.now())
+
+    def _probe(self, before: Usage) -> None:
+        if self._calls or self._handles:
+            self.observe(before, Usage.now())
+        self.start()
+
+    def observe(self, before: Usage, now: Usage) -> None:
+        """Judge a probe that was set at ``before``, and shorten the interval if the loop starves."""
+        seconds = now.at - before.at
+        own, others = now.shares_since(before)
+        delays_calls = self._calls and sys.getswitchinterval() > _LATE_FOR_CALLS
+        is_late = seconds - _PROBE_INTERVAL >= (_LATE_FOR_CALLS if delays_calls else _LATE)
+        is_starved = is_late and own < others / 4 and others >= 0.5
+        self._starved_for = max(0.0, self._starved_for + (seconds if is_starved else -seconds))
+        if self._starved_for >= _PATIENCE:
+            self._starved_for = 0.0
+            _shorten()
+
+
+def _shorten() -> None:
+    current = sys.getswitchinterval()
+    # The interpreter rounds to microseconds.
+    if shorter := [each for each in _INTERVALS if each < 0.9 * current]:
+        sys.setswitchinterval(shorter[0])
+        logging.getLogger("mosaik.client").warning(
+            "other threads keep the interpreter lock from mosaik's thread, so the process's switch "
+            "interval is now %g ms instead of %g ms. To forbid that, set %s=1",
+            shorter[0] * 1000,
+            current * 1000,
+            _KEEP_VARIABLE,
+        )

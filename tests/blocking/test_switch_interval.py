@@ -1,0 +1,77 @@
+"""The background loop shortens the switch interval only after it was starved."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Generator
+from unittest.mock import Mock
+
+import pytest
+
+from mosaik._util.gil import Usage
+from mosaik.blocking.loop import LoopThread
+from mosaik.blocking.switch_interval import StarvationWatch
+
+pytestmark = pytest.mark.real_time
+
+
+@pytest.fixture(autouse=True)
+def default_interval() -> Generator[None]:
+    before = sys.getswitchinterval()
+    sys.setswitchinterval(0.005)
+    yield
+    sys.setswitchinterval(before)
+
+
+def probe(watch: StarvationWatch, late: float, own: float = 0.0, others: float = 1.0) -> None:
+    seconds = 0.1 + late
+    watch.observe(Usage(0, 0, 0), Usage(seconds, seconds * own, seconds * (own + others)))
+
+
+def test_starvation_shortens_interval_in_two_logged_steps(caplog: pytest.LogCaptureFixture) -> None:
+    watch = StarvationWatch([], [])
+    for expected in (0.0002, 0.00002, 0.00002):
+        probe(watch, late=1.0)
+        assert sys.getswitchinterval() == pytest.approx(expected, rel=0.1)
+    assert ["MOSAIK_KEEP_SWITCH_INTERVAL" in each for each in caplog.messages] == [True, True]
+
+
+@pytest.mark.parametrize(("calls", "expected"), [([], 0.005), (["a call"], 0.0002)])
+def test_computing_thread_shortens_interval_only_if_calls_wait(
+    calls: list[str], expected: float
+) -> None:
+    watch = StarvationWatch(calls, [])
+    for _ in range(50):
+        probe(watch, late=0.005)
+    assert sys.getswitchinterval() == pytest.approx(expected, rel=0.1)
+
+
+@pytest.mark.parametrize("own", [0.0, 1.0], ids=["process was paused", "own callback"])
+def test_lateness_without_other_threads_keeps_interval(own: float) -> None:
+    probe(StarvationWatch(["a call"], []), late=5.0, own=own, others=0.0)
+    assert sys.getswitchinterval() == pytest.approx(0.005)
+
+
+@pytest.mark.parametrize(("value", "probes"), [("1", False), ("0", True)])
+def test_variable_forbids_probes(monkeypatch: pytest.MonkeyPatch, value: str, probes: bool) -> None:
+    loop = Mock()
+    monkeypatch.setenv("MOSAIK_KEEP_SWITCH_INTERVAL", value)
+    monkeypatch.setattr(asyncio, "get_running_loop", lambda: loop)
+    StarvationWatch([], []).start()
+    assert loop.call_later.called == probes
+
+
+def test_background_loop_is_probed_while_call_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    observed = asyncio.Event()
+
+    def observe(*_: object) -> None:
+        observed.set()
+
+    monkeypatch.delenv("MOSAIK_KEEP_SWITCH_INTERVAL")
+    monkeypatch.setattr(StarvationWatch, "observe", observe)
+    thread = LoopThread()
+    try:
+        assert thread.run(lambda: asyncio.wait_for(observed.wait(), 30))
+    finally:
+        thread.stop()
