@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import selectors
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from concurrent.futures import Executor
 from contextvars import copy_context
@@ -26,12 +27,16 @@ _io_executors: Final[WeakValueDictionary[Hashable, LastingExecutor]] = WeakValue
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Create uvloop's event loop if uvloop is installed, and otherwise asyncio's."""
-    try:
-        import uvloop
-    except (ImportError, RuntimeError):  # It cannot be imported after the main thread has ended.
-        return asyncio.SelectorEventLoop(unpatched(selectors, "DefaultSelector")())
-    return uvloop.new_event_loop()
+    """Create uvloop's event loop if it is installed and safe here, and otherwise asyncio's."""
+    # To reload, uWSGI's master closes all descriptors while threads still run. libuv would abort it.
+    if "uwsgi" not in sys.modules:
+        try:
+            import uvloop
+        except (ImportError, RuntimeError):
+            pass  # It is missing, or cannot be imported because the main thread has ended.
+        else:
+            return uvloop.new_event_loop()
+    return asyncio.SelectorEventLoop(unpatched(selectors, "DefaultSelector")())
 
 
 def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:

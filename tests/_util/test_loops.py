@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from functools import partial
+from types import ModuleType
 
 import pytest
 
 from mosaik import Client, Network
-from mosaik._util.loops import require_loop
+from mosaik._util.loops import new_event_loop, require_loop
 from mosaik.collections import Cell
 from mosaik.errors import ConfigError
 from mosaik.machines import Counter
@@ -81,3 +84,13 @@ async def test_client_refuses_calls_from_another_thread() -> None:
 def test_call_between_two_runs_of_the_loop_is_allowed() -> None:
     with asyncio.Runner() as runner:
         require_loop(runner.get_loop(), "handle")
+
+
+def test_new_event_loop_is_not_uvloops_under_uwsgi(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`make test-hosts` reloads a real uWSGI."""
+    uvloop = pytest.importorskip("uvloop")
+    with closing(new_event_loop()) as loop:
+        assert isinstance(loop, uvloop.Loop)
+    monkeypatch.setitem(sys.modules, "uwsgi", ModuleType("uwsgi"))
+    with closing(new_event_loop()) as loop:
+        assert isinstance(loop, asyncio.SelectorEventLoop)
