@@ -14,9 +14,12 @@ DOCS_STAMP := $(VENV)/.docs-$(KEY)
 CLIENTS := .mosaik/etcd-clients
 CLIENTS_STAMP := $(CLIENTS)/.installed
 NODE_CLIENT := $(CLIENTS)/node_modules/etcd3
+HOSTS := .mosaik/hosts
+HOSTS_STAMP := $(HOSTS)/.installed-$(KEY)
+HOSTS_INSTALL := $(HOSTS)/bin/python -m pip install --quiet --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-slow test-all test-macos test-windows test-etcd test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
+.PHONY: help install demo test test-slow test-all test-macos test-windows test-etcd test-hosts test-release check check-systems fix docs bench simulate cards golden messages soak lock clean
 
 help:
 	@echo "make demo              run three nodes, kill the leader ten times, check that nothing is lost"
@@ -25,6 +28,7 @@ help:
 	@echo "make test-all          run both"
 	@echo "make test-macos        run the demo and the tests on Linux, with what macOS lacks hidden"
 	@echo "make test-etcd         test etcd's protocol with etcd, etcdctl, Patroni and kube-apiserver"
+	@echo "make test-hosts        run mosaik in uvicorn, gunicorn, uWSGI, Flask, Django, Celery, Jupyter and PyInstaller"
 	@echo "make test-release      install the wheel and the source archive, and validate the deployment files"
 	@echo "make test-windows      run the portable tests on Windows' Python under Wine"
 	@echo "make check             check format, lint, types and imports; changes nothing"
@@ -64,6 +68,11 @@ test-macos: $(DEV_STAMP)
 # A test whose program is missing is skipped, and says how to install it. The files with_*.py run only here.
 test-etcd: $(DEV_STAMP) $(CLIENTS_STAMP) $(NODE_CLIENT)
 	@$(BIN)/python -m pytest -q -rfEs -o python_files='test_*.py with_*.py' tests/etcd $(ARGS)
+
+# The hosts get mosaik as a wheel, as they do from a user. jupyter_client leaves event loops open.
+test-hosts: $(HOSTS_STAMP)
+	@$(HOSTS_INSTALL) --no-build-isolation --no-deps --force-reinstall .
+	@$(HOSTS)/bin/python -m pytest -v -rfEs -W ignore::ResourceWarning -o python_files='with_*.py' tests/hosts $(ARGS)
 
 # It needs the package index, and the oldest and the newest supported Python on the path.
 test-release: $(DEV_STAMP)
@@ -162,6 +171,14 @@ $(CLIENTS_STAMP): tests/etcd/tools/requirements.txt | $(USER_STAMP)
 		$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || python=$(PYTHON); \
 		$$python -m venv --clear --without-pip $(CLIENTS)
 	@$(BIN)/python -m pip --python $(CLIENTS)/bin/python install --quiet --requirement $<
+	@touch $@
+
+$(HOSTS_STAMP): tests/hosts/requirements.txt
+	@echo "Installing the hosts into $(HOSTS)" >&2
+	@$(PYTHON) -m venv --clear $(HOSTS)
+	@$(HOSTS_INSTALL) pip hatchling
+	@$(HOSTS_INSTALL) --requirement $<
+	@$(HOSTS_INSTALL) --no-build-isolation '.[all,testing]'
 	@touch $@
 
 # Without npm, its test is skipped.

@@ -83,6 +83,7 @@ nav:
       - explanation/machine-or-state-machine.md
       - how-to/implement-state-machine.md
   - Build:
+      - how-to/run-in-your-server.md
       - Clients:
           - how-to/use-a-client.md
           - how-to/use-without-asyncio.md

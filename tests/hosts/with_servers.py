@@ -1,0 +1,184 @@
+"""Each recipe for a server serves through a reload under load, with an exact count."""
+
+from __future__ import annotations
+
+import runpy
+import shutil
+import signal
+import socket
+import time
+from contextlib import ExitStack, chdir, suppress
+from functools import partial
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+import pytest
+
+from tests.blocking.support import until
+from tests.hosts.driver import (
+    COMMANDS,
+    FILES,
+    TIMEOUT,
+    Project,
+    descendants,
+    reload_under_load,
+    stop,
+)
+
+
+class Recipe(NamedTuple):
+    command: str
+    embeds: bool
+    reload: Literal["restart", "SIGHUP", "edit"]
+    workers: int = 1
+    #: The host exits without waiting for its requests, and answers them with this status.
+    cut_off: int | None = None
+
+
+EMBEDDED_UVICORN = "uvicorn api:app --port 8000"
+EMBEDDED_GUNICORN = "gunicorn web:app --bind 127.0.0.1:8000 --threads 4"
+GUNICORN = "gunicorn web_client:app --bind 127.0.0.1:8000 --workers 2"
+UWSGI = (
+    "uwsgi --module web_client:app --http-socket 127.0.0.1:8000 --master --processes 2 "
+    "--die-on-term --enable-threads --py-call-uwsgi-fork-hooks"
+)
+CELERY = "celery --app tasks worker --concurrency 2"
+RECIPES = {
+    "uvicorn": Recipe(EMBEDDED_UVICORN, True, "restart"),
+    "uvicorn-reload": Recipe(f"{EMBEDDED_UVICORN} --reload", True, "edit"),
+    "uvicorn-workers": Recipe("uvicorn api_client:app --port 8000 --workers 2", False, "SIGHUP", 2),
+    "gunicorn": Recipe(EMBEDDED_GUNICORN, True, "SIGHUP"),
+    "gunicorn-workers": Recipe(GUNICORN, False, "SIGHUP", 2),
+    "gunicorn-preload": Recipe(f"{GUNICORN} --preload", False, "SIGHUP", 2),
+    "gunicorn-gevent": Recipe(f"{GUNICORN} --worker-class gevent", False, "SIGHUP", 2),
+    "uwsgi": Recipe(UWSGI, False, "SIGHUP", 2),
+    "flask": Recipe("flask --app web_client run --port 8000 --debug", False, "edit"),
+    "django": Recipe(
+        "python -m django runserver 8000 --settings project", False, "edit", cut_off=500
+    ),
+}
+
+
+class Server:
+    def __init__(self, project: Project, recipe: Recipe) -> None:
+        self.project = project
+        self.recipe = recipe
+        self.process = project.start(recipe.command)
+
+    def reload(self) -> None:
+        """Reload, and wait until the old workers have ended."""
+        if self.recipe.reload == "restart":
+            stop(self.process)
+            self.process = self.project.start(self.recipe.command)
+            return
+        old = descendants(self.process.pid)
+        if self.recipe.reload == "SIGHUP":
+            self.process.send_signal(signal.SIGHUP)
+        deadline = time.monotonic() + TIMEOUT
+        while len(old - descendants(self.process.pid)) < self.recipe.workers:
+            assert time.monotonic() < deadline, "the old workers still run"
+            # A reloader misses an edit that precedes its first look at the file.
+            if self.recipe.reload == "edit":
+                for file in self.project.directory.glob("*.py"):
+                    file.touch()
+                with suppress(AssertionError):
+                    until(lambda: old - descendants(self.process.pid), 10)
+            time.sleep(0.1)
+
+
+def test_every_command_of_the_page_is_tested() -> None:
+    shown = {command for command in COMMANDS if not command.startswith("mosaik")}
+    assert shown == {CELERY, *(recipe.command for recipe in RECIPES.values())}
+
+
+@pytest.mark.parametrize("recipe", RECIPES.values(), ids=list(RECIPES))
+def test_web_server_counts_exactly_through_two_reloads(recipe: Recipe, tmp_path: Path) -> None:
+    with Project(tmp_path) as project:
+        if not recipe.embeds:
+            project.start_node()
+        server = Server(project, recipe)
+        send = partial(project.post, cut_off=recipe.cut_off)
+        reload_under_load(project, [send] * 4, [server.reload] * 2)
+        stop(server.process)
+        # Django logs the requests that it cuts off. uWSGI closes the descriptors of a running thread.
+        assert recipe.cut_off or recipe.command == UWSGI or "Traceback" not in project.output
+
+
+def test_embedded_gunicorn_reloads_while_a_slow_request_holds_the_old_worker(
+    tmp_path: Path,
+) -> None:
+    with Project(tmp_path) as project:
+        server = Server(project, RECIPES["gunicorn"])
+
+        def reload() -> None:
+            with socket.create_connection(("127.0.0.1", project.web_port), TIMEOUT) as slow:
+                slow.sendall(b"POST /slow HTTP/1.1\r\n")
+                time.sleep(1)
+                server.process.send_signal(signal.SIGHUP)
+                until(lambda: "for a predecessor" in project.output, TIMEOUT)
+                slow.sendall(b"Host: localhost\r\n\r\n")
+                assert slow.recv(12) == b"HTTP/1.1 404"
+
+        reload_under_load(project, [project.post] * 4, [reload])
+
+
+#: Keeps mosaik's thread awake in the process that imports it, as pings do only now and then.
+AWAKE = """
+import asyncio
+from mosaik.blocking.loop import current
+
+async def tick():
+    while True:
+        await asyncio.sleep(0.001)
+
+async def start():
+    current().spawn(tick())
+
+current().run(start)
+"""
+
+
+def test_uwsgi_master_survives_reloads_while_the_background_thread_runs(tmp_path: Path) -> None:
+    with Project(tmp_path) as project:
+        (tmp_path / "web_client.py").write_text(FILES["web_client.py"] + AWAKE)
+        project.start_node()
+        server = Server(project, RECIPES["uwsgi"])
+        reload_under_load(project, [project.post], [server.reload] * 3)
+
+
+@pytest.mark.parametrize("name", ["uvicorn", "gunicorn"])
+def test_three_embedded_members_count_exactly_while_reloaded_in_turn(
+    name: str, tmp_path: Path
+) -> None:
+    with ExitStack() as stack:
+        projects = [stack.enter_context(Project(tmp_path / each)) for each in "abc"]
+        bootstrap = [f"127.0.0.1:{project.node_port}" for project in projects]
+        for project in projects[1:]:
+            shutil.copy(projects[0].directory / "group.key", project.directory)
+        for project in projects:
+            config = project.directory / "mosaik.toml"
+            text = config.read_text().replace("bootstrap_expect = 1", "bootstrap_expect = 3")
+            config.write_text(text.replace("[network]", f"[network]\nbootstrap = {bootstrap}"))
+        servers = [Server(project, RECIPES[name]) for project in projects]
+        sends = [project.post for project in projects]
+        reload_under_load(projects[0], sends, [server.reload for server in servers])
+        assert not any("Traceback" in project.output for project in projects)
+
+
+@pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SADeprecationWarning")  # in Celery's broker
+def test_celery_counts_exactly_through_two_restarts(tmp_path: Path) -> None:
+    with Project(tmp_path) as project, chdir(tmp_path):
+        project.start_node()
+        tasks = runpy.run_path("tasks.py", run_name="tasks")
+
+        def send(key: str) -> int:
+            result = tasks["count"].apply_async(task_id=key)
+            count: int = result.get(TIMEOUT, interval=0.05)
+            result.forget()  # A repeat must get its answer from mosaik.
+            return count
+
+        server = Server(project, Recipe(CELERY, False, "restart"))
+        reload_under_load(project, [send] * 4, [server.reload] * 2)
+        stop(server.process)
+        tasks["counter"].close()
+        assert "Traceback" not in project.output
