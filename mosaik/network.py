@@ -385,6 +385,7 @@ class Network:
             if etcd is not None:
                 discovery.add_ticket(etcd.client_urls(transport.addresses))
             await discovery.start()
+            self._require_unclosed()
             resources = undo.pop_all()
             self._running = _Running(
                 identity, transport, discovery, tickets, monitoring, etcd, predecessor, resources
@@ -396,13 +397,17 @@ class Network:
 
     async def _when_free(self, predecessor: PredecessorWait, step: Callable[[], Awaitable[T]]) -> T:
         """Take a step of the start, and repeat it while a predecessor holds what it needs."""
-        while not self._closed:
+        while True:
+            self._require_unclosed()
             try:
                 return await step()
             except MosaikError as error:
                 if not await predecessor.should_retry(error):
                     raise
-        raise NetworkError(f"the network {self.name!r} was closed while it was starting")
+
+    def _require_unclosed(self) -> None:
+        if self._closed:
+            raise NetworkError(f"the network {self.name!r} was closed while it was starting")
 
     async def _load_identity(self, undo: AsyncExitStack) -> Identity:
         def load() -> Identity:

@@ -18,6 +18,7 @@ from mosaik import ConsensusConfig, GroupKey, Network, blocking
 from mosaik._system import file_lock
 from mosaik._util.predecessor import PredecessorWait
 from mosaik.config import Config
+from mosaik.discovery.discovery import DiscoveryService
 from mosaik.errors import ConfigError, GroupTerminated, NetworkError, StorageLocked
 from mosaik.machines import Counter
 from mosaik.testing.ports import free_ports
@@ -200,6 +201,16 @@ async def test_close_ends_the_wait(tmp_path: Path, refusals: list[str]) -> None:
         await network.close()
         with pytest.raises(NetworkError, match="closed while it was starting"):
             await starting
+
+
+async def test_close_during_the_last_step_of_the_start_releases_the_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network = node(tmp_path)
+    monkeypatch.setattr(DiscoveryService, "start", lambda _: network.close())
+    with pytest.raises(NetworkError, match="closed while it was starting"):
+        await network.start()
+    Identity.in_directory(tmp_path).close()
 
 
 async def test_blocking_node_waits(tmp_path: Path, refusals: list[str]) -> None:
