@@ -27,6 +27,7 @@ from typing import Final, Literal, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 from mosaik._system.gevent import unpatched
+from mosaik._system.thread_waits import thread_waits
 
 T = TypeVar("T")
 
@@ -60,15 +61,16 @@ _LATE_BY_THREADS: Final = 0.003
 
 
 class Usage(NamedTuple):
-    """The clock, and the processor seconds of the calling thread and of its process."""
+    """The clock, the processor seconds of the calling thread and of its process, and its `thread_waits`."""
 
     at: float
     thread: float
     process: float
+    waits: int = 0
 
     @classmethod
     def now(cls) -> Usage:
-        return cls(perf_counter(), thread_time(), process_time())
+        return cls(perf_counter(), thread_time(), process_time(), thread_waits())
 
     def shares_since(self, earlier: Usage) -> tuple[float, float]:
         """Return the cores that this thread, and that all other threads, have used."""

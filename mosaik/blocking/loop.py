@@ -85,6 +85,7 @@ class LoopThread:
         self._starting: Final = native_rlock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: Final[set[asyncio.Task[Any]]] = set()
+        self._starvation: Final = StarvationWatch(self._tasks, self.at_exit)
         self._is_exiting = False
         self._crash: BaseException | None = None
 
@@ -192,6 +193,7 @@ class LoopThread:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        self._starvation.start()
         return task
 
     def _is_on_loop(self) -> bool:
@@ -210,7 +212,6 @@ class LoopThread:
                 loop = new_event_loop()
                 _set_default_executor(loop)
                 track_loop(loop)
-                loop.call_soon(StarvationWatch(self._tasks, self.at_exit).start)
                 self._loop = loop
                 unpatched(_thread, "start_new_thread")(self._serve, (loop,))
                 if has_gevent():  # No greenlet runs during the exit.

@@ -5,6 +5,10 @@ the blocking API competes with code that mosaik cannot reach. A thread that comp
 whole switch interval after each system call. A busy event loop can stop it altogether, with its
 heartbeats and lease renewals. Only a shorter interval helps there, and that affects the whole process. So
 it is changed only after the loop was seen to starve. It stays changed, because a starved thread cannot act.
+
+One long call in C or a garbage collection also makes a probe late, and no interval helps with that. The
+waiting thread then wakes once per interval. Beside a busy event loop it wakes more often, at each release of
+the lock. Without that evidence, a single late probe changes nothing.
 """
 
 import asyncio
@@ -28,6 +32,9 @@ _LATE_FOR_CALLS: Final = 0.002
 _LATE: Final = 0.05
 #: The seconds for which probes must be late, beyond those for which they are on time.
 _PATIENCE: Final = 0.5
+#: The most seconds that one probe counts for, unless the thread woke this often per switch interval.
+_SINGLE_STALL: Final = 0.26
+_RESTARTED_WAITS: Final = 1.5
 
 
 class StarvationWatch:
@@ -37,15 +44,20 @@ class StarvationWatch:
         self._calls = calls
         self._handles = handles
         self._starved_for = 0.0
+        self._is_started = False
 
     def start(self) -> None:
-        if os.environ.get(_KEEP_VARIABLE, "") in ("", "0"):
-            asyncio.get_running_loop().call_later(_PROBE_INTERVAL, self._probe, Usage.now())
+        """Probe until there is no call and no handle. A second call does nothing."""
+        if not self._is_started:
+            self._is_started = True
+            if os.environ.get(_KEEP_VARIABLE, "") in ("", "0"):
+                asyncio.get_running_loop().call_later(_PROBE_INTERVAL, self._probe, Usage.now())
 
     def _probe(self, before: Usage) -> None:
+        self._is_started = False
         if self._calls or self._handles:
             self.observe(before, Usage.now())
-        self.start()
+            self.start()
 
     def observe(self, before: Usage, now: Usage) -> None:
         """Judge a probe that was set at ``before``, and shorten the interval if the loop starves."""
@@ -54,6 +66,9 @@ class StarvationWatch:
         delays_calls = self._calls and sys.getswitchinterval() > _LATE_FOR_CALLS
         is_late = seconds - _PROBE_INTERVAL >= (_LATE_FOR_CALLS if delays_calls else _LATE)
         is_starved = is_late and own < others / 4 and others >= 0.5
+        waits_per_interval = (now.waits - before.waits) * sys.getswitchinterval() / seconds
+        if is_starved and waits_per_interval < _RESTARTED_WAITS:
+            seconds = min(seconds, _SINGLE_STALL)
         self._starved_for = max(0.0, self._starved_for + (seconds if is_starved else -seconds))
         if self._starved_for >= _PATIENCE:
             self._starved_for = 0.0

@@ -12,6 +12,8 @@ import pytest
 from mosaik._util.gil import Usage
 from mosaik.blocking.loop import LoopThread
 from mosaik.blocking.switch_interval import StarvationWatch
+from tests.blocking.support import until
+from tests.platforms import needs_linux
 
 pytestmark = pytest.mark.real_time
 
@@ -24,9 +26,56 @@ def default_interval() -> Generator[None]:
     sys.setswitchinterval(before)
 
 
-def probe(watch: StarvationWatch, late: float, own: float = 0.0, others: float = 1.0) -> None:
+def probe(
+    watch: StarvationWatch,
+    late: float,
+    own: float = 0.0,
+    others: float = 1.0,
+    waits_per_interval: float = 5,
+) -> None:
     seconds = 0.1 + late
-    watch.observe(Usage(0, 0, 0), Usage(seconds, seconds * own, seconds * (own + others)))
+    waits = int(waits_per_interval * late / sys.getswitchinterval())
+    watch.observe(Usage(0, 0, 0), Usage(seconds, seconds * own, seconds * (own + others), waits))
+
+
+def test_long_calls_in_c_shorten_interval_only_if_consecutive() -> None:
+    watch = StarvationWatch(["a watch"], [])
+    for _ in range(3):
+        probe(watch, late=0.0)
+        probe(watch, late=0.0)
+        probe(watch, late=0.0)
+        probe(watch, late=3.0, waits_per_interval=1)
+    assert sys.getswitchinterval() == pytest.approx(0.005)
+    probe(watch, late=3.0, waits_per_interval=1)
+    assert sys.getswitchinterval() == pytest.approx(0.0002, rel=0.1)
+
+
+@needs_linux("the waits of a thread")
+def test_usage_counts_the_waits_of_the_thread() -> None:
+    before = Usage.now()
+    until(lambda: Usage.now().waits > before.waits)
+
+
+def test_probes_end_with_the_last_handle_and_resume_with_a_call(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    loop, handles = Mock(), ["a client"]
+    monkeypatch.delenv("MOSAIK_KEEP_SWITCH_INTERVAL")
+    monkeypatch.setattr(asyncio, "get_running_loop", lambda: loop)
+    watch = StarvationWatch([], handles)
+
+    def fire() -> None:
+        _, callback, before = loop.call_later.call_args.args
+        callback(before._replace(at=before.at - 0.1))
+
+    watch.start()
+    watch.start()
+    fire()
+    handles.clear()
+    fire()
+    assert loop.call_later.call_count == 2
+    watch.start()
+    assert loop.call_later.call_count == 3
 
 
 def test_starvation_shortens_interval_in_two_logged_steps(caplog: pytest.LogCaptureFixture) -> None:
