@@ -303,3 +303,12 @@ def test_ctrl_c_that_interrupts_no_system_call_still_ends_the_wait(network: Netw
     with interrupted():
         network.run(interrupt_and_wait)
     assert not outlasted.is_set()
+
+
+def test_node_of_the_parent_process_is_refused_with_the_remedy_for_preload(
+    network: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("mosaik.blocking.loop._current", object())
+        with pytest.raises(ConfigError, match=r"--preload.*first request.*`mosaik node`"):
+            network.groups()
