@@ -117,7 +117,7 @@ class Client(Executing[aio.Client[C, Q, R], C, R], Generic[C, Q, R]):
     leader = Attribute[PeerId | None]()
     machine_version = Attribute[int | None]()
     connect = waits(aio.Client[C, Q, R].connect, dial_failure)
-    read_events = waits(aio.Client[C, Q, R].read_events, query_failure)
+    read_events = waits(aio.Client[C, Q, R].read_events, query_failure, is_open_ended=True)
 
     @overload
     def query(

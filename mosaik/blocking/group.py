@@ -85,11 +85,11 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
 
     feed = waits(aio.Group[C, Q, R].feed, write_failure)
     feed_many = waits(aio.Group[C, Q, R].feed_many, write_failure)
-    read_events = waits(aio.Group[C, Q, R].read_events, query_failure)
+    read_events = waits(aio.Group[C, Q, R].read_events, query_failure, is_open_ended=True)
     inspect = waits(aio.Group[C, Q, R].inspect)
     snapshot = waits(aio.Group[C, Q, R].snapshot)
     backup = waits(aio.Group[C, Q, R].backup)
-    upgrade = waits(aio.Group[C, Q, R].upgrade, write_failure)
+    upgrade = waits(aio.Group[C, Q, R].upgrade, write_failure, is_open_ended=True)
     timers = waits(aio.Group[C, Q, R].timers, query_failure)
     cancel_timer = waits(aio.Group[C, Q, R].cancel_timer, write_failure)
     replace_key = waits(aio.Group[C, Q, R].replace_key, write_failure)
@@ -97,7 +97,7 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     reconfigure = waits(aio.Group[C, Q, R].reconfigure, write_failure)
     transfer_leadership = waits(aio.Group[C, Q, R].transfer_leadership, write_failure)
     remove = waits(aio.Group[C, Q, R].remove, write_failure)
-    leave = waits(aio.Group[C, Q, R].leave, write_failure)
+    leave = waits(aio.Group[C, Q, R].leave, write_failure, is_open_ended=True)
 
     def _request_timeout(self, failure: Failure) -> float | None:
         settings = self._unwrap().settings

@@ -229,13 +229,20 @@ def iterate(
 
 
 def waits(
-    method: Callable[Concatenate[A, P], Awaitable[T]], failure: Failure = wait_failure
+    method: Callable[Concatenate[A, P], Awaitable[T]],
+    failure: Failure = wait_failure,
+    *,
+    is_open_ended: bool = False,
 ) -> Callable[Concatenate[Handle[A], P], T]:
-    """Return the blocking form of a method whose result is awaited. See `Limit` for ``failure``."""
+    """Return the blocking form of a method whose result is awaited. See `Limit` for ``failure``.
+
+    With ``is_open_ended``, the method may rightly take longer than the handle's timeout for requests.
+    """
 
     def blocking(self: Handle[A], /, *args: Any, **kwargs: Any) -> T:
-        bound = _bind(method, args, kwargs)
-        limit = self._limit(failure, kwargs.get("timeout"))  # pyright: ignore[reportPrivateUsage]
+        bound, timeout = _bind(method, args, kwargs), kwargs.get("timeout")
+        is_limited = timeout is not None or not is_open_ended
+        limit = self._limit(failure, timeout) if is_limited else Limit(None, failure)  # pyright: ignore[reportPrivateUsage]
         return call(self, bound, timeout=self._timeout, limit=limit)  # pyright: ignore[reportPrivateUsage]
 
     return wraps(method)(blocking)

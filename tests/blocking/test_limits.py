@@ -21,6 +21,7 @@ from mosaik.errors import (
     OutcomeUnknown,
     QueryOffline,
 )
+from mosaik.groups.runtime import changes
 from mosaik.machines import Counter, KeyValue
 from tests.blocking.support import ALONE, KEY, join, until
 
@@ -106,6 +107,22 @@ def test_command_that_blocks_the_loop_has_an_unknown_outcome(network: Network) -
         finally:
             resumed.set()
         assert group.query(Counter.Value()) == 1
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"), [("upgrade", {}), ("leave", {"end_cluster": True})]
+)
+def test_change_of_unlimited_duration_outlasts_a_short_stall(
+    network: Network, monkeypatch: pytest.MonkeyPatch, method: str, arguments: dict[str, bool]
+) -> None:
+    async def stall(*args: object, **kwargs: object) -> None:
+        threading.Event().wait(0.2)
+        await getattr(changes, method)(*args, **kwargs)
+
+    monkeypatch.setattr("mosaik.blocking.group.EXECUTE_TIMEOUTS", 0)
+    monkeypatch.setattr(f"mosaik.groups.group.{method}", stall)
+    with join(network, KEY, Counter()) as group:
+        getattr(group, method)(**arguments)
 
 
 def test_failed_close_does_not_hide_the_error_of_the_block(network: Network) -> None:
