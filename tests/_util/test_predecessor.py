@@ -207,7 +207,7 @@ async def test_close_during_the_last_step_of_the_start_releases_the_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     network = node(tmp_path)
-    monkeypatch.setattr(DiscoveryService, "start", lambda _: network.close())
+    monkeypatch.setattr(DiscoveryService, "start", network.close)
     with pytest.raises(NetworkError, match="closed while it was starting"):
         await network.start()
     Identity.in_directory(tmp_path).close()
