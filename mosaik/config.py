@@ -349,7 +349,11 @@ def _from_file(path: Path) -> Iterator[_Setting]:
         with path.open("rb") as file:
             text = file.read(_MAX_FILE + 1)
     except OSError as error:
-        raise ConfigError(f"the configuration {path} cannot be read: {error.strerror}") from error
+        is_astray = isinstance(error, FileNotFoundError) and not path.anchor
+        hint = "; run in the directory that has it, or give an absolute path" if is_astray else ""
+        raise ConfigError(
+            f"the configuration {path} cannot be read: {error.strerror}{hint}"
+        ) from error
     if len(text) > _MAX_FILE:
         raise ConfigError(f"the configuration {path} is longer than {_MAX_FILE} bytes")
     try:

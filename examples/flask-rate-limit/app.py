@@ -16,7 +16,6 @@ WINDOW_MS = 60_000
 app = Flask(__name__)
 # With --preload, this runs once, before the fork. Each worker then opens its own connection.
 client = Client.from_config("client.toml", machine=RateLimiter())
-client.connect()  # Fail at startup if the address or the credential is wrong.
 
 
 @app.before_request

@@ -52,9 +52,10 @@ def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
         if not loop.is_running():
             return
     raise ConfigError(
-        f"{handle!r} was used outside the event loop that opened it, and nothing was done. From "
-        "another thread, make the call inside an 'async def' function, and pass that coroutine to "
-        "asyncio.run_coroutine_threadsafe() with the handle's loop. Or open a handle on each loop"
+        f"{handle!r} was used outside the event loop that opened it, and nothing was done. In "
+        "FastAPI, declare the endpoint with 'async def'. From another thread, make the call inside an "
+        "'async def' function, and pass that coroutine to asyncio.run_coroutine_threadsafe() with the "
+        "handle's loop. Or open a handle on each loop"
     )
 
 

@@ -30,8 +30,8 @@ _IN_THIS_PROCESS: Final = (
 )
 _IN_AN_ANCESTOR: Final = (
     "That process started this one. A reloader (Flask's, Django's) and gunicorn's --preload also run the "
-    "application in a parent that does not serve. Start the node at the first request and not at "
-    f"import, or turn off the reloader or --preload. Or {_USE_A_CLIENT}"
+    "application in a parent that does not serve. Turn off the reloader or --preload, or "
+    f"{_USE_A_CLIENT}. Or start the node at the first request (once, under a lock), and not at import"
 )
 
 

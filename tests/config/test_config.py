@@ -160,6 +160,15 @@ def test_invalid_variable_is_refused_with_its_name(variable: str, value: str, me
     assert message in str(caught.value)
 
 
+def test_missing_file_blames_the_working_directory_only_if_the_path_is_relative(
+    tmp_path: Path,
+) -> None:
+    with pytest.raises(ConfigError, match="run in the directory that has it"):
+        Config.load("missing.toml", environ={})
+    with pytest.raises(ConfigError, match=r"No such file or directory$"):
+        Config.load(tmp_path / "missing.toml", environ={})
+
+
 def test_every_consensus_parameter_can_be_set() -> None:
     settable = {field.name for field in msgspec.structs.fields(ConsensusSection)}
     assert settable == {field.name for field in fields(ConsensusConfig)}

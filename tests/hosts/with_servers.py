@@ -42,6 +42,8 @@ UWSGI = (
     "uwsgi --module web_client:app --http-socket 127.0.0.1:8000 --master --processes 2 "
     "--die-on-term --enable-threads --py-call-uwsgi-fork-hooks"
 )
+#: The harder case for a host that imports the application and then forks.
+USED_BEFORE_THE_FORK = FILES["web_client.py"] + "\ncounter.connect()\n"
 CELERY = "celery --app tasks worker --concurrency 2"
 RECIPES = {
     "uvicorn": Recipe(EMBEDDED_UVICORN, True, "restart"),
@@ -96,6 +98,8 @@ def test_web_server_counts_exactly_through_two_reloads(recipe: Recipe, tmp_path:
     with Project(tmp_path) as project:
         if not recipe.embeds:
             project.start_node()
+        if recipe.command == UWSGI or "--preload" in recipe.command:
+            (tmp_path / "web_client.py").write_text(USED_BEFORE_THE_FORK)
         server = Server(project, recipe)
         send = partial(project.post, cut_off=recipe.cut_off)
         reload_under_load(project, [send] * 4, [server.reload] * 2)
@@ -122,6 +126,18 @@ def test_embedded_gunicorn_reloads_while_a_slow_request_holds_the_old_worker(
         reload_under_load(project, [project.post] * 4, [reload])
 
 
+def test_connected_gunicorn_outlasts_a_node_that_is_down(tmp_path: Path) -> None:
+    with Project(tmp_path) as project:
+        server = Server(project, RECIPES["gunicorn-workers"])
+        until(lambda: "Booting worker" in project.output, TIMEOUT)
+        with pytest.raises(ConnectionError):
+            project.post("early", cut_off=500)
+        assert "errors.Offline" in project.output
+        project.start_node()
+        assert project.post("early") == 1
+        stop(server.process)
+
+
 #: Keeps mosaik's thread awake in the process that imports it, as pings do only now and then.
 AWAKE = """
 import asyncio
@@ -140,7 +156,7 @@ current().run(start)
 
 def test_uwsgi_master_survives_reloads_while_the_background_thread_runs(tmp_path: Path) -> None:
     with Project(tmp_path) as project:
-        (tmp_path / "web_client.py").write_text(FILES["web_client.py"] + AWAKE)
+        (tmp_path / "web_client.py").write_text(USED_BEFORE_THE_FORK + AWAKE)
         project.start_node()
         server = Server(project, RECIPES["uwsgi"])
         reload_under_load(project, [project.post], [server.reload] * 3)

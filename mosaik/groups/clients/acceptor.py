@@ -211,7 +211,8 @@ class ClientAcceptor:
             names = ", ".join(sorted({type(running.machine).__name__ for running in groups}))
             reason = (
                 f"the group runs {names}, and the client's machine has another signature; "
-                "give the client the members' machine, created with the same arguments"
+                "give the client the members' machine, created with the same arguments. If the "
+                "members run the wrong one, correct [group] machine in their configuration"
             )
             return Refusal(proof, RefusalCause.MACHINE, reason)
         if (denial := proved.refusal(family[0])) is not None:
