@@ -35,6 +35,7 @@ MosaikError
 │   ├── LockUnavailable           the lock was not acquired in time
 │   ├── LeaseLost                 the lease has ended, or may have
 │   ├── VersionNotInForce         the request needs a newer machine version; it was not applied
+│   │   └── AdditionNotInForce    it needs what not every member has; also a CommandFailed
 │   ├── ApplyError                the state machine raised an exception
 │   ├── GroupMismatch             the parameters, validators or machine differ from the group's
 │   ├── WrongKey                  no group on the member has the client's key
@@ -69,6 +70,7 @@ __all__ = [
     "CodecError",
     "CommandFailed",
     "TimeLimitExceeded",
+    "AdditionNotInForce",
     "Compacted",
     "ConfigError",
     "CorruptEntry",
@@ -447,7 +449,7 @@ class GroupMismatch(GroupError):
 
     Either a node without a log found a peer with the same key and machine but other parameters or
     validators, or the state machine differs: it has another signature, it is older than the version in
-    force, or its commands, state defaults or state types changed.
+    force, or it has a change that needs a mark. `mosaik schema check` lists those.
 
     Attributes:
         peer: The id of the peer with other parameters or validators. Empty if the machine differs.
@@ -542,6 +544,23 @@ class TimeLimitExceeded(CommandFailed):
     The limit is a quarter of ``election_timeout`` in CPU time, and at least 0.1 seconds. Touch fewer
     rows per call, as with `Table.range`, or raise the timeout with `Group.reconfigure`.
     """
+
+
+class AdditionNotInForce(VersionNotInForce, CommandFailed):
+    """A command of a `Machine` needs something that not every member has. It had no effect.
+
+    The message names that: a command, an argument, an attribute, a field, or a member of an enum or a
+    union. Send the command again after the rollout, also with the same idempotency key. Catch it as
+    `VersionNotInForce`.
+    """
+
+    @classmethod
+    def of(cls, reason: str) -> AdditionNotInForce:
+        """Return the error for a ``reason`` that names the addition, as in "it stores Order.note"."""
+        return cls(
+            f"not applied: {reason}, which is not in force yet. Restart every member with the new "
+            "code. Then group.upgrade() puts it in force, or names the members that block it"
+        )
 
 
 #: The errors that take the place of a command's result: in a batch, a session, the log and a reply.

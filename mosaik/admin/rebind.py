@@ -19,11 +19,14 @@ from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import short
+from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, machine_record_of
+from mosaik.primitives.schema_change import describe_refusals
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
@@ -132,7 +135,7 @@ def rebind_store(
         ref = _find_snapshot(store, old, machine, files) if old.group != identity.group else None
         if old.machine != identity.machine:
             _require_same_kind(store, old, machine)
-            _require_decodable(store, old, machine)
+            _require_fit(store, old, machine)
     manifest = Manifest(data_dir)
     is_renamed = (old.key, old.machine) != (identity.key, identity.machine)
     if is_renamed and (unused := manifest.get(identity)) is not None:
@@ -178,6 +181,34 @@ def _require_same_kind(
             f"{kinds[not has_effects]}. Only a Machine logs the effects of its commands. Check [group] "
             "machine, or start a group with a new key and copy the data with queries and commands"
         )
+
+
+def _require_fit(store: Store, old: LogIdentity, machine: StateMachine[Any, Any, Any]) -> None:
+    """Reject a new machine that could not continue the log.
+
+    A `Machine` replays no command, so it must only fit the newest record, as it would under its old name.
+    """
+    runner = runner_of(machine)
+    record = _newest_record(store, old) if runner is not None else None
+    if runner is None or record is None or ROW_SCHEMA not in dict(record.types):
+        _require_decodable(store, old, machine)
+    elif refusals := describe_refusals(RowsCode(machine, runner).compare(record)):
+        raise ConfigError(
+            f"cannot rebind the log: {type(machine).__name__} does not fit its schema. Check [group] "
+            f"machine, or use a new group key to start a separate group. Otherwise: {refusals}"
+        )
+
+
+def _newest_record(store: Store, old: LogIdentity) -> MachineRecord | None:
+    log = store.log(old)
+    start, end = log.available()
+    if log.snapshot is not None:
+        start = max(start, log.snapshot.last_included.index)
+    for last in range(end, start, -_CHECKED_ENTRIES):
+        entries = log.get_range(max(start + 1, last - _CHECKED_ENTRIES + 1), last)
+        if records := [it for it in map(machine_record_of, entries) if it is not None]:
+            return records[-1]
+    return log.snapshot.metadata.machine if log.snapshot is not None else None
 
 
 def _require_decodable(

@@ -57,6 +57,11 @@ def print_warning(message: str) -> None:
     click.echo(f"mosaik: {message}", err=True)
 
 
+def print_paragraphs(message: str) -> None:
+    """Print an error of several lines to standard error, with an empty line between them."""
+    print_warning("\n\n".join(map(printable, message.splitlines())))
+
+
 class _WarningPrinter(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         print_warning(record.getMessage())
@@ -146,6 +151,16 @@ def format_members(report: GroupReport) -> list[str]:
     ]
     header = ("MEMBER", "ROLE", "STATE", "ADDRESS", "VERSION", "CODE", "LAG", "NAME")
     return format_table([header, *rows])
+
+
+def format_pending(report: GroupReport) -> list[str]:
+    """Format the changes of the machine that are not in force, and why, after an empty line."""
+    if not report.pending_changes and not report.pending_reason:
+        return []
+    reason = f": {report.pending_reason}" if report.pending_reason else ""
+    title = printable(f"changes of the machine are not in force yet{reason}")
+    lines = wrap(title, _WIDTH, subsequent_indent="    ", break_on_hyphens=False)
+    return ["", *lines, *(f"  {printable(each)}" for each in report.pending_changes)]
 
 
 def format_problems(report: GroupReport) -> list[str]:

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+from mosaik.client.schemas import Differences, compare_with_member
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -44,10 +45,9 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
+from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.machine_record import describe_difference
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.transport.contract import CloseReason, Link, Transport
@@ -118,10 +118,13 @@ class MemberStarting(DialError):
 class Connection:
     """The link to an authenticated member. ``status`` is the latest that the member has sent."""
 
-    def __init__(self, link: Link, address: str, welcome: Welcome, expires: float) -> None:
+    def __init__(
+        self, link: Link, address: str, welcome: Welcome, expires: float, differences: Differences
+    ) -> None:
         self.link: Final = link
         self.address: Final = address
         self.welcome: Final = welcome
+        self.differences: Final = differences
         self.status = welcome.status
         self._expires = expires
         self._loop = asyncio.get_running_loop()
@@ -244,13 +247,14 @@ async def connect(
         link, welcome, expires = await authenticate(
             transport, address, credentials, PROTOCOL, answer_codec, met
         )
+    differences = Differences()
     try:
         if credentials.machine is not None:
-            _check_schema(address, welcome, credentials.machine)
+            differences = compare_with_member(address, welcome, credentials.machine)
     except BaseException:  # The machine's own code may raise anything.
         link.close(CloseReason.CANCELLED, "the client ended the handshake")
         raise
-    return Connection(link, address, welcome, expires)
+    return Connection(link, address, welcome, expires, differences)
 
 
 async def authenticate(
@@ -279,7 +283,8 @@ async def authenticate(
             proof, claims = prove(key, link, secret.peer, network, by_client=True), b""
         signature, version = (b"", 1) if machine is None else (machine.signature(), machine.version)
         hint = key_hint(key.lineage, link)
-        link.send(hello_codec.encode(Hello(proof, signature, version, entry.raw, hint, claims)))
+        hello = Hello(proof, signature, version, entry.raw, hint, claims, adapts=True)
+        link.send(hello_codec.encode(hello))
         answer = await _receive_answer(link, address, answers, key)
         if isinstance(key, Credential):
             is_member = key.is_from_member(signed, answer.proof)
@@ -348,18 +353,6 @@ def _refusal_error(address: str, refusal: Refusal, secret: SecretKey) -> MosaikE
     if refusal.cause is not RefusalCause.UNAVAILABLE:
         return PermissionDenied(message, refusal.cause.name.lower())
     return MemberUnavailable(message, refusal.members)
-
-
-def _check_schema(address: str, welcome: Welcome, machine: StateMachine[Any, Any, Any]) -> None:
-    version = min(welcome.version, machine.version)
-    ours, theirs = internals_of(machine).schema(version), welcome.schema
-    if internals_of(machine).retires_commands and welcome.version > version:
-        # The member's code may have retired commands. Only a call of one fails.
-        kept = {path.partition(".")[0] for path in theirs}
-        ours = {path: shape for path, shape in ours.items() if path.partition(".")[0] in kept}
-    if ours != theirs:
-        difference = describe_difference(ours.items(), theirs.items(), f"at {address}")
-        raise GroupMismatch.at(version, difference)
 
 
 def _check_member(

@@ -48,6 +48,7 @@ from mosaik.errors import (
     Offline,
     OutcomeUnknown,
     UnknownMember,
+    VersionNotInForce,
 )
 from mosaik.groups.clients import operations
 from mosaik.groups.clients.operator_protocol import (
@@ -65,6 +66,7 @@ from mosaik.groups.clients.operator_protocol import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
+from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines.machine.declarations.schedule import check_timer_key
@@ -76,7 +78,7 @@ from mosaik.state import RowChange, State, StateReader
 from mosaik.storage.backup.file import backup_path, write_backup
 from mosaik.storage.backup.format import check_backup, verify_stream
 from mosaik.storage.backup.point import parse_point
-from mosaik.transport.contract import Link, Transport
+from mosaik.transport.contract import CloseReason, Link, Transport
 
 if TYPE_CHECKING:
     from mosaik.tickets.validator import TicketValidator
@@ -384,7 +386,7 @@ class Operator:
         return await self._ask(await self._find(member), operations.TakeSnapshot(), SnapshotReport)
 
     async def upgrade(self) -> int:
-        """Put the newest machine version that every member runs in force, and return it.
+        """Put the version and the additions that every member has in force, and return the version.
 
         Raises:
             VersionNotInForce: Some members run older code or are not connected, `Machine.migrate`
@@ -479,7 +481,8 @@ class Operator:
         """Send a request, wait for its result, and close the link."""
         try:
             contact.link.send(_encode(contact, operation))
-            reply = await self._receive(contact, is_change=operation != operations.GetStatus())
+            is_read = isinstance(operation, operations.GetStatus | operations.GetSchema)
+            reply = await self._receive(contact, is_change=not is_read)
         finally:
             contact.link.close()
         try:
@@ -500,6 +503,11 @@ class Operator:
             while not (frame := await contact.link.receive(self._timeout + KEEP_ALIVE_INTERVAL)):
                 pass
         except (LinkClosed, TimeoutError) as error:
+            if _is_unknown_request(error):
+                raise VersionNotInForce(
+                    f"the member at {contact.address} does not know this request, because it runs an "
+                    "older release of mosaik. Upgrade mosaik there first"
+                ) from None
             lost = f"{contact.address} stopped answering ({str(error) or 'timeout'})"
             if not is_change:
                 raise DialError(f"{lost}; repeat the command") from None
@@ -601,6 +609,17 @@ def _encode(contact: _Contact, operation: operations.Operation) -> bytes:
 
 def _list_groups(groups: Iterable[HostedGroup]) -> str:
     return ", ".join(f"{each.id.short} ({each.machine or 'needs a ticket'})" for each in groups)
+
+
+async def fetch_schema(operator: Operator, commands: Iterable[str]) -> RecordedSchema:
+    """Return the schema in force for ``mosaik schema check``, with the timers that hold ``commands``."""
+    return await operator._change(operations.GetSchema(tuple(commands)), RecordedSchema)  # pyright: ignore[reportPrivateUsage]
+
+
+def _is_unknown_request(error: Exception) -> bool:
+    """Return True if a member has closed the link because it could not decode the request."""
+    is_violation = isinstance(error, LinkClosed) and error.code == CloseReason.PROTOCOL_VIOLATION
+    return is_violation and "the request is invalid" in str(error)
 
 
 def _unreachable(member: str) -> DialError:

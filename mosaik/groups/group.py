@@ -452,10 +452,11 @@ class Group(Generic[C, Q, R]):
             return await write_backup(Path(path), pieces)
 
     async def upgrade(self) -> int:
-        """Put the newest machine version that every member runs in force. Any member may call this.
+        """Put the machine version and the additions that every member has in force. Any member may call this.
 
         It is needed only if a member sets ``auto_upgrade=False``; see `ConsensusConfig`. It cannot
-        be undone: afterwards, older code stops with `GroupMismatch`. Calling it again is harmless.
+        be undone: afterwards, older code stops with `GroupMismatch`, unless only commands were added.
+        Calling it again is harmless.
 
         It waits for as long as the leader runs `Machine.migrate`. Cancelling the wait does not stop
         that. After a failed migration, each call tries once more.
@@ -464,7 +465,7 @@ class Group(Generic[C, Q, R]):
             The version in force.
 
         Raises:
-            VersionNotInForce: Some members run older code or are not connected. The error names them.
+            VersionNotInForce: Some members run other code or are not connected. The error names them.
                 Or `Machine.migrate` raised, or the leader has ``safe_mode``.
             OutcomeUnknown: No leader confirmed the upgrade in time. It may still happen.
             GroupTerminated: The group has ended on this node, or this handle is closed.

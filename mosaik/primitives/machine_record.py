@@ -1,27 +1,41 @@
 """The log's record of the state machine version in force, and of that version's command schema."""
 
+import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from math import inf
 from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
 
+from mosaik.errors import CodecError
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
+from mosaik.primitives.ids import Digest
 
 MAX_MACHINE_VERSION: Final = 1000
 #: Starts those paths of `MachineRecord.types` that describe the rows of a `Machine`.
 ROW_SCHEMA: Final = "#"
-#: Starts those names of `MachineRecord.defaults` that hold a default itself. No member compares them.
-_DEFAULT_ROWS: Final = "="
+#: Starts the paths of the numbers of enum members, also of those that only a result has.
+ENUM_NUMBER: Final = "@"
+#: Pydantic's time zone. Every member can read it, so it is listed for mosaik 0.10 alone.
+ZONE_CLASS: Final = ":TzInfo"
+#: Start those names of `MachineRecord.defaults` that hold a default itself, and not its fingerprint: of an
+#: attribute, of a field that rows may lack, and of a part that commands may lack.
+ATTRIBUTE_DEFAULT, FIELD_DEFAULT, CALL_DEFAULT = "=", ".", "+"
 #: The path of `MachineRecord.types` that holds the group's protocol version. mosaik 0.10 ignores such a
 #: path but keeps it, whereas its snapshots would drop a new field.
 _PROTOCOL: Final = "%protocol"
+_REVISION: Final = "%revision"
+#: Starts the paths that say what the stored instances of a class may hold besides their fields.
+CLASS_FORM: Final = "%form "
 #: The protocol version of a record that names none, which is that of mosaik 0.10.
 _UNRECORDED_PROTOCOL: Final = 5
-_MAX_RECORD_BYTES: Final = 256 * 1024
-_MAX_DEFAULTS_BYTES: Final = 16 * 1024
+MAX_RECORD_BYTES: Final = 256 * 1024
+#: What defaults leave free for the protocol version and the revision.
+_RESERVED_BYTES: Final = 64
 #: The most bytes that MessagePack adds for one more item of a `Schema`.
 _ITEM_BYTES: Final = 10
 _MAX_LISTED: Final = 5
@@ -35,9 +49,9 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     """The payload of a `VERSION` entry, and of a `BOOTSTRAPPED` entry that is not empty.
 
     `version`, with its command `schema`, is in force from this entry on. `signature` is that of the machine
-    that wrote the record: after a rebind to another machine, the schema no longer applies. `defaults` are the
-    items of `Internals.state_defaults` and `with_default_rows`, and `types` those of `Internals.state_types`
-    and `with_protocol`.
+    that wrote the record: after a rebind to another machine, the schema no longer applies. `defaults` and
+    `types` describe the state of a `Machine`; see `mosaik.machines.machine.replication.recording`. `types`
+    also holds the protocol version. A `Machine` may have several records of one version.
     """
 
     version: MachineVersion = 1
@@ -48,7 +62,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 machine_record_codec: Final[Codec[MachineRecord]] = PlainCodec(
-    MachineRecord, limit=_MAX_RECORD_BYTES
+    MachineRecord, limit=MAX_RECORD_BYTES
 )
 
 
@@ -62,12 +76,34 @@ def machine_record_of(entry: Entry[Any]) -> MachineRecord | None:
     return None
 
 
-def with_default_rows(record: MachineRecord, rows: Mapping[str, bytes]) -> MachineRecord:
-    """Add the smallest of `Runner.default_rows`, as many as fit, for readers that lack the code."""
-    room = min(_MAX_DEFAULTS_BYTES, _MAX_RECORD_BYTES - len(machine_record_codec.encode(record)))
+def recorded_defaults(record: MachineRecord, prefix: str) -> dict[str, bytes]:
+    """Return the encoded defaults of one kind, such as `ATTRIBUTE_DEFAULT`, by name."""
+    return {
+        name.removeprefix(prefix): b64decode(text)
+        for name, text in record.defaults
+        if name.startswith(prefix)
+    }
+
+
+def default_rows_of(record: MachineRecord) -> dict[str, bytes]:
+    """Return the encoded effects that would store each attribute's default."""
+    return recorded_defaults(record, ATTRIBUTE_DEFAULT)
+
+
+def call_defaults_of(record: MachineRecord) -> dict[str, bytes]:
+    """Return what a command gets for a part that it lacks, by that part's path in the schema."""
+    return recorded_defaults(record, CALL_DEFAULT)
+
+
+def with_defaults(
+    record: MachineRecord, prefix: str, values: Mapping[str, bytes], limit: int | None = None
+) -> MachineRecord:
+    """Add encoded defaults. With a ``limit``, add only the smallest, as many as fit in it and the record."""
+    free = MAX_RECORD_BYTES - _RESERVED_BYTES - len(msgspec.msgpack.encode(record))
+    room = inf if limit is None else min(limit, free)
     items = dict(record.defaults)
-    for name in sorted(rows, key=lambda name: len(rows[name])):
-        path, text = _DEFAULT_ROWS + name, b64encode(rows[name]).decode()
+    for name in sorted(values, key=lambda name: (len(values[name]), name)):
+        path, text = prefix + name, b64encode(values[name]).decode()
         room -= len(path.encode()) + len(text) + _ITEM_BYTES
         if room < 0:
             break
@@ -75,13 +111,45 @@ def with_default_rows(record: MachineRecord, rows: Mapping[str, bytes]) -> Machi
     return msgspec.structs.replace(record, defaults=tuple(sorted(items.items())))
 
 
-def default_rows_of(record: MachineRecord) -> dict[str, bytes]:
-    """Return what `with_default_rows` has added."""
-    return {
-        path.removeprefix(_DEFAULT_ROWS): b64decode(text)
-        for path, text in record.defaults
-        if path.startswith(_DEFAULT_ROWS)
-    }
+def with_revision(record: MachineRecord, revision: int) -> MachineRecord:
+    """Mark a record as pinned; see `revision_of`."""
+    types = {**dict(record.types), _REVISION: str(revision)}
+    return msgspec.structs.replace(record, types=tuple(types.items()))
+
+
+def revision_of(record: MachineRecord) -> int | None:
+    """Return how often the schema of a `Machine` has changed since its record was *pinned*, or None.
+
+    In a pinned record, the defaults are binding. Before that, they are those of the code, which must
+    therefore match the record's fingerprints. mosaik 0.10 pins no record.
+    """
+    revision = dict(record.types).get(_REVISION)
+    return None if revision is None else int(revision)
+
+
+@lru_cache(maxsize=16)
+def structure_of(record: MachineRecord) -> bytes:
+    """Return a digest of the version, the commands and what the rows may hold, without any default."""
+    types: dict[str, object] = {}
+    for path, text in record.types:
+        if path.startswith(ROW_SCHEMA) and path != ROW_SCHEMA + ZONE_CLASS:
+            types[path] = sorted(json.loads(text))
+        elif path[:1] not in (ROW_SCHEMA, "%", ENUM_NUMBER):
+            types[path] = text
+    parts = record.version, record.schema, sorted(types.items())
+    return bytes(Digest.hash(msgspec.msgpack.encode(parts)))
+
+
+def require_well_formed(record: MachineRecord) -> None:
+    """Raise `CodecError` unless the items of a peer's record can be read."""
+    try:
+        structure_of(record)
+        revision_of(record)
+        protocol_of(record)
+        for prefix in (ATTRIBUTE_DEFAULT, FIELD_DEFAULT, CALL_DEFAULT):
+            recorded_defaults(record, prefix)
+    except (RecursionError, TypeError, ValueError) as error:
+        raise CodecError(f"the schema is malformed: {error!s:.200}") from error
 
 
 def with_protocol(record: MachineRecord, protocol: int) -> MachineRecord:
@@ -110,47 +178,6 @@ def describe_difference(
     if len(paths) > _MAX_LISTED:
         listed.append(f"{len(paths) - _MAX_LISTED} more paths differ")
     return "; ".join(listed)
-
-
-def describe_changed_default(
-    machine: str, defaults: Mapping[str, str], recorded: Iterable[tuple[str, str]]
-) -> str:
-    """Describe an attribute that has another default than it had, or return "" if there is none."""
-    for name, default in recorded:
-        if defaults.get(name, default) != default:
-            return changed_default(f"{machine}.{name}") + (
-                ". If it is computed, as by now() or uuid4(), write its first value as a constant; "
-                "`mosaik state show` reads the state of a backup"
-            )
-    return ""
-
-
-def changed_default(path: str) -> str:
-    """Describe the change of a default that the stored state relies on."""
-    return (
-        f"the default of {path} was changed, which would change the stored state. "
-        "Restore the default, and assign the new value in a command or in migrate()"
-    )
-
-
-def describe_changed_type(
-    machine: str, types: Mapping[str, str], recorded: Iterable[tuple[str, str]]
-) -> str:
-    """Describe a narrowed type in the state or a renumbered "@Enum.MEMBER", or return ""."""
-    for path, before in recorded:
-        old, new = set(before.split(" | ")), set(types.get(path, "Any").split(" | "))
-        if not path.startswith(ROW_SCHEMA) and "Any" not in old | new and not old <= new:
-            if path.startswith("@"):
-                return (
-                    f"the value of {path[1:]} was changed from {before} to {types[path]}, so stored "
-                    "values would become other members. Restore it, and add new members at the end"
-                )
-            return (
-                f"the type of {machine}.{path} was changed from {before} to {types[path]}, but the stored "
-                "values keep their type. Restore the type or declare a union of both, and convert the "
-                "values in migrate()"
-            )
-    return ""
 
 
 def _shape(schema: dict[str, str], path: str) -> str:

@@ -73,6 +73,7 @@ class SessionOp(IntEnum):
 _COMMAND: Final = int(SessionOp.COMMAND)
 _KEYED: Final = 4
 _COMMAND_PREFIX: Final = bytes((SESSION_MARK, _COMMAND))
+_KEYED_PREFIX: Final = bytes((SESSION_MARK, _KEYED))
 _FROM_CLIENTS: Final = {bytes((SESSION_MARK, op)) for op in (_COMMAND, SessionOp.CLOSE, _KEYED)}
 _OPS: Final = {**{int(op): op for op in SessionOp}, _KEYED: SessionOp.COMMAND}
 
@@ -205,6 +206,11 @@ def caller_of(payload: bytes) -> str:
 def has_session(payload: bytes) -> bool:
     """Return True if a command entry's payload starts with a session header."""
     return bool(payload) and payload[0] == SESSION_MARK
+
+
+def has_key(payload: bytes) -> bool:
+    """Return True if a valid submitted payload has an idempotency key."""
+    return payload.startswith(_KEYED_PREFIX, len(stamp_of(payload)))
 
 
 def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:

@@ -11,12 +11,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mosaik.machines.machine.cells import is_same_cell
-from mosaik.machines.machine.declarations.methods import NAME_FIELD
 from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
 from mosaik.machines.protocol.calls import name_of
+from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.encoding.text_classes import MASK, SECRET
 from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind

@@ -8,7 +8,7 @@ from enum import Enum
 from math import isfinite
 from typing import Any, Final
 
-from mosaik.machines.machine.declarations.methods import NAME_FIELD
+from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.encoding.clocks import show_clock
 from mosaik.state.values import EnumMember, NoValue, Record
 

@@ -1,16 +1,23 @@
 """Decode values without the application's classes. A `Record` or an `EnumMember` stands in for each."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta, timezone
 from enum import Enum
+from functools import partial
 from typing import Any, Final
 
 from mosaik.machines.values.classes import Classes, Header, Layout
 from mosaik.machines.values.shapes import FIELDS_SET, STANDARD, TEXT, Names, Shape
+from mosaik.machines.values.stream import Reader, unpack
 from mosaik.primitives.encoding.text_classes import MASK, SECRET
-from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
+from mosaik.primitives.machine_record import (
+    FIELD_DEFAULT,
+    ROW_SCHEMA,
+    MachineRecord,
+    recorded_defaults,
+)
 
 #: These containers sort their keys, which a stand-in does not support.
 _UNSORTED: Final = {"Table": "dict", "StableSet": "set", "StableFrozenSet": "frozenset"}
@@ -22,8 +29,8 @@ class Record:
 
     Attributes:
         type_name: The name of the class.
-        fields: The values by field name. A field with `Since` is left out while it has its default. A
-            class from `register_type` has the one field "value".
+        fields: The values by field name. A field that was added after the value was stored has the
+            default that the log records. A class from `register_type` has the one field "value".
     """
 
     type_name: str
@@ -77,10 +84,16 @@ class _FrozenDict(dict[Any, Any]):
 
 
 class _StandIn(Shape):
-    """A class of the application. `cls` is its name, and `recorded` has its parts in the `RowSchema`."""
+    """A class of the application. `cls` is its name, and `recorded` has its parts in the `RowSchema`.
 
-    def __init__(self, name: str, recorded: dict[str, str]) -> None:
+    `lacking` returns the defaults of the fields that its values lack.
+    """
+
+    def __init__(
+        self, name: str, recorded: dict[str, str], lacking: Callable[[], dict[str, Any]]
+    ) -> None:
         super().__init__(name)
+        self._lacking = lacking
         self._recorded = recorded
 
     def new(self) -> Any:
@@ -100,6 +113,7 @@ class _StandIn(Shape):
         record = empty or self.new()
         fields: dict[str, Any] = record.fields
         fields.update(zip(names or ("value",), parts, strict=False))
+        fields.update(self._lacking())
         if fields.pop(FIELDS_SET, None) is not None:
             fields.update(fields.pop("__pydantic_extra__", None) or {})
             fields.update(fields.pop("__pydantic_private__", None) or {})
@@ -118,6 +132,7 @@ class StandIns(Classes):
     def __init__(self, record: MachineRecord) -> None:
         super().__init__((), across_versions=True)
         self._types = dict(record.types)
+        self._defaults = recorded_defaults(record, FIELD_DEFAULT)
 
     def is_current(self, encoded: bytes) -> bool:
         return True  # Nothing is written back.
@@ -128,6 +143,12 @@ class StandIns(Classes):
         if header.module == ".":
             shape = STANDARD[_UNSORTED.get(header.name, header.name)]
         else:
-            recorded = self._types.get(f"{ROW_SCHEMA}{header.module}:{header.name}", "{}")
-            shape = _StandIn(header.name, json.loads(recorded))
+            cls = f"{header.module}:{header.name}"
+            recorded = json.loads(self._types.get(ROW_SCHEMA + cls, "{}"))
+            lacking = [name for name in recorded if name not in header.fields]
+            shape = _StandIn(header.name, recorded, partial(self._read_defaults, cls, lacking))
         return Layout(shape, header.names, header.has_identity)
+
+    def _read_defaults(self, cls: str, fields: list[str]) -> dict[str, Any]:
+        encoded = {name: self._defaults.get(f"{cls}.{name}") for name in fields}
+        return {name: Reader(self).read(iter(unpack(it))) for name, it in encoded.items() if it}

@@ -14,6 +14,7 @@ from mosaik.machines.protocol.calls import Returning, preview
 from mosaik.machines.protocol.isolation import Isolation
 from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
@@ -61,10 +62,11 @@ class MachineHarness(Generic[C, Q, R]):
         self.time_ms = _START_MS
         self._index = 0
         self._load(factory)
-        self._record = self._code.record(1)
+        self._record = self._code.successor(None, self._target(version), may_pin=True)
         if self._runner is not None:
             self._runner.start_cluster(0)
-        self.upgrade(version)
+            self._code.enforce(self._record)
+        self._put_in_force(self._record)
 
     def _load(self, factory: _Factory) -> None:
         if not callable(factory):
@@ -105,7 +107,7 @@ class MachineHarness(Generic[C, Q, R]):
         Raises:
             Rejected: The machine refused the command.
             CodecError: The command is not of the machine's command type.
-            VersionNotInForce: The command needs a later version.
+            VersionNotInForce: The command needs a later version, or an addition that is held back.
             StateChanged: A `StateMachine` refused the command after it changed its state.
             SnapshotDiffers: The second machine behaved differently.
         """
@@ -116,10 +118,11 @@ class MachineHarness(Generic[C, Q, R]):
         context = self._context()
         if self._runner is None:
             return self._replay(command, payload, context)
+        admitted = self._runner.commands.admit(payload)
         try:
-            return self._isolated(self._runner.execute, self._decode(payload), context)
+            return self._isolated(self._runner.execute, admitted, context)
         except Exception as error:  # Application code may raise anything.
-            if not isinstance(error, Rejected):
+            if not isinstance(error, Rejected | VersionNotInForce):
                 outcome = (
                     f"the timer {command.key!r} would change nothing, and be tried again"
                     if isinstance(command, FireTimer)
@@ -197,40 +200,52 @@ class MachineHarness(Generic[C, Q, R]):
     def upgrade(self, version: int | None = None) -> None:
         """Bring a version into force, by default the machine's newest, and run its migrations.
 
+        It also puts the additions in force that `restart` has held back.
+
         Raises:
             ConfigError: The version is older than the one in force, or newer than the machine, or
                 retires the command of a timer.
         """
-        target = self.machine.version if version is None else version
+        target, record = self._target(version), self._record
+        if target > self.version or self._code.has_changes(record):
+            record = self._code.successor(record, target, may_pin=True)
+        self._put_in_force(record)
+
+    def _target(self, version: int | None) -> int:
+        target: int = self.machine.version if version is None else version
         if not self.version <= target <= self.machine.version:
             raise ConfigError(
                 f"version must be from {self.version} to {self.machine.version}, not {target}"
             )
-        record = self._code.record(target) if target > self.version else self._record
+        return target
+
+    def _put_in_force(self, record: MachineRecord) -> None:
         if (runner := self._runner) is not None:
             draft = runner.fork()
-            for part in self._isolated(runner.prepare, draft, self._context(), target, Budget()):
+            for part in self._isolated(runner.prepare, draft, self._context(), record, Budget()):
                 runner.stage(part)
             runner.commit_staged()
-            self.version = target
-        while self.version < target:
+            self.version = record.version
+        while self.version < record.version:
             self.version += 1
             self.machine.migrate(self.version)
             self._twin.migrate(self.version)
         self._record = record
         self._code.enforce(record)
 
-    def restart(self, factory: _Factory | None = None) -> None:
+    def restart(self, factory: _Factory | None = None, *, rollout: bool = False) -> None:
         """Replace the machine with a new one that is restored from its snapshot.
 
         Args:
-            factory: Other code to continue with, for a deployment or a rollback. The version in
-                force stays until `upgrade` is called.
+            factory: Other code to continue with, for a deployment or a rollback. What it adds to the
+                version in force is in force at once, as on a single node. A newer version waits for
+                `upgrade`.
+            rollout: Let the additions wait for `upgrade` too, as while other members have the old code.
 
         Raises:
-            ConfigError: The code is another machine, is older than the version in force, or has
-                other commands in that version or other defaults or state types, or lacks one of its
-                attributes or fields. A node would stop with `GroupMismatch`.
+            ConfigError: The code is another machine, or a node would stop with `GroupMismatch`: the
+                code is older than the version in force, lacks something that is recorded or that a
+                timer holds, or has a change that needs a mark. The harness keeps the old code.
         """
         factory = factory or self._factory
         old, new = self.machine, factory()
@@ -242,20 +257,28 @@ class MachineHarness(Generic[C, Q, R]):
                 f"{name} is older than version {self.version}, which is in force. A rollback works "
                 "only before upgrade(). To start at an earlier version, pass version= to the harness"
             )
-        # A `StateMachine` also replays the records of the earlier versions.
-        replayed = range(1, self.version) if self._runner is None else ()
-        code = kind_of(new).code
-        for record in (*map(self._code.record, replayed), self._record):
-            try:
-                mismatch = code.require(record, "in the log")
-            except GroupMismatch as error:
-                mismatch = error
-            if mismatch is not None:
-                raise ConfigError(str(mismatch))
         chunks = list(old.snapshot())
+        self._require_fit(new, chunks)
         self._load(factory)
         self.machine.restore(iter(chunks))
         self._code.enforce(self._record)
+        self._put_in_force(self._code.amended(self._record, may_pin=True))
+        if not rollout:
+            self.upgrade(self.version)
+
+    def _require_fit(self, new: StateMachine[Any, Any, Any], chunks: list[bytes]) -> None:
+        # A `StateMachine` also replays the records of the earlier versions.
+        replayed = range(1, self.version) if self._runner is None else ()
+        code = kind_of(new).code
+        try:
+            for record in (*map(self._code.record, replayed), self._record):
+                if (mismatch := code.require(record, "in the log")) is not None:
+                    raise mismatch
+            if self._runner is not None:
+                new.restore(iter(chunks))
+                code.require_state(self._record)
+        except GroupMismatch as error:
+            raise ConfigError(str(error)) from None
 
     def _require_in_force(self, request: Any) -> None:
         if (required := internals_of(self.machine).required_version(request)) > self.version:

@@ -56,7 +56,9 @@ def batch_of(id_: int, calls: int) -> CallBatch:
 
 
 def numbers(session: ClientSession, batch: CallBatch) -> list[tuple[int, int]]:
-    headers, commands = zip(*map(unwrap, session.wrap(batch)), strict=True)
+    headers, commands = zip(
+        *map(unwrap, session.wrap(batch, batch.payloads, batch.key)), strict=True
+    )
     assert list(commands) == batch.payloads
     return [(header.sequence, header.first_unanswered) for header in headers]
 

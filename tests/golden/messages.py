@@ -38,6 +38,7 @@ def library_modules() -> list[ModuleType]:
     names = (each.name for each in pkgutil.walk_packages(mosaik.__path__, "mosaik."))
     left_out = (
         "mosaik.__main__",
+        "mosaik.__pyinstaller",
         "mosaik._system",
         "mosaik.migrations",
         "mosaik.pytest_plugin",

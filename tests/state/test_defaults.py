@@ -9,12 +9,13 @@ from unittest.mock import patch
 
 from mosaik import Machine, command
 from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_record
 from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.state import NoValue, StateReader
 from mosaik.state.text import to_json
 from tests.groups.runtime.snapshots.harness import running
+from tests.groups.upgrades.support import previous_release
 
 
 class Mode(Enum):
@@ -60,7 +61,7 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
         "rules": (1, [[None, {"@": "Rules", "mode": "OPEN"}]]),
         "stock": (2, [["hay", 5], ["oats", 2]]),
         "recent": (0, []),
-        "banner": (1, [[None, {"@": "@default"}]]),
+        "banner": (1, [[None, Shop.banner]]),
         "aliased": (1, [[None, {"@": "@default"}]]),
     }
     assert changes(reader, "limit") == [(None, 100, 99), (None, 99, 100)]
@@ -68,15 +69,21 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
 
 
 async def test_record_without_the_defaults_is_of_the_same_code(tmp_path: Path) -> None:
-    earlier = machine_record_codec.encode(kind_of(Shop()).code.record(1))
-    with patch.object(MachineCode, "payload", return_value=earlier):
-        async with running(tmp_path, Shop()):
-            pass
-    assert changes(await backed_up(tmp_path), "limit")[0] == (None, NoValue.DEFAULT, 99)
+    earlier = kind_of(Shop()).code.record(1)
+    with previous_release():
+        with patch.object(RowsCode, "successor", return_value=earlier):
+            async with running(tmp_path, Shop()):
+                pass
+        reader = await backed_up(tmp_path)
+    assert changes(reader, "limit")[0] == (None, NoValue.DEFAULT, 99)
 
 
 def test_defaults_never_take_a_record_over_its_limit() -> None:
     code = kind_of(Shop()).code
-    bare = len(machine_record_codec.encode(code.record(1)))
-    with patch.object(machine_record, "_MAX_RECORD_BYTES", bare + 100):
-        assert bare < len(code.payload(1)) <= bare + 100
+
+    def size(limit: int) -> int:
+        with patch.object(machine_record, "MAX_RECORD_BYTES", limit):
+            return len(machine_record_codec.encode(code.successor(None, 1, may_pin=True)))
+
+    bare = size(0)
+    assert bare < size(bare + 150) <= bare + 150

@@ -11,6 +11,7 @@ from mosaik.cli.output import (
     format_error,
     format_fields,
     format_members,
+    format_pending,
     format_problems,
     format_size,
     format_suspect,
@@ -56,7 +57,8 @@ async def inspect(operator: Operator, peer: str, as_json: bool) -> int:
     report = await operator.status(peer)
     details = format_fields((name, printable(str(value))) for name, value in _details(report))
     title = f"node {report.peer[:10]} of group {report.group[:10]}"
-    lines = [title, *details, "", *format_members(report), *format_problems(report)]
+    lines = [title, *details, "", *format_members(report)]
+    lines += [*format_pending(report), *format_problems(report)]
     print_result(report, lines, as_json=as_json)
     return Exit.OK if report.has_quorum else Exit.FAILED
 
@@ -209,14 +211,18 @@ async def snapshot(operator: Operator, peer: str | None, as_json: bool) -> int:
 @with_operator
 @json_option
 async def upgrade(operator: Operator, as_json: bool) -> None:
-    """Put the newest machine version that every member runs in force.
+    """Put the additions and the machine version that every member has in force.
 
     This is needed only with auto_upgrade = false, or to repeat a migration that failed. It waits until the
-    migration ends. It cannot be undone: afterwards, a node with older code refuses to start.
+    migration ends. It cannot be undone: afterwards, a node refuses older code, unless only commands were
+    added.
     """
+    # The upgrade succeeds only if all members have the same changes, so any of them can list those.
+    recorded = (await operator.status()).pending_changes
     version = await operator.upgrade()
-    text = f"machine version {version} is in force"
-    print_result({"machine_version": version}, text, as_json=as_json)
+    lines = [f"recorded {printable(each)}" for each in recorded]
+    lines.append(f"machine version {version} is in force")
+    print_result({"machine_version": version, "recorded": recorded}, lines, as_json=as_json)
 
 
 def _parse_changes(

@@ -11,7 +11,7 @@ from mosaik.cli.cluster.connection import with_machine
 from mosaik.cli.cluster.values import format_value
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
-from mosaik.errors import CommandFailed
+from mosaik.errors import CommandFailed, VersionNotInForce
 from mosaik.machines import StateMachine
 from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.protocol.calls import name_of
@@ -75,6 +75,8 @@ async def execute(
             "interrupted; the command may still be applied, so check before you repeat it"
         )
         raise
+    except VersionNotInForce:
+        raise  # It says what to do, and the leader logs nothing.
     except CommandFailed as error:
         # Its text alone, such as "KeyError: 1", would read like a crash of this tool.
         raise CommandFailed(

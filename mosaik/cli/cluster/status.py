@@ -13,6 +13,7 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import (
     format_error,
     format_members,
+    format_pending,
     format_problems,
     print_lines,
     print_result,
@@ -139,6 +140,7 @@ def _lines(report: GroupReport) -> list[str]:
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
         "",
         *format_members(report),
+        *format_pending(report),
         *format_problems(report),
         *(rotating if len(report.keys) > 1 else []),
         *(warning if health == "healthy" and not tolerated else []),

@@ -33,8 +33,14 @@ from mosaik.primitives.encoding.text_classes import MASK, SECRET
 from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.ids import short
-from mosaik.primitives.machine_record import machine_record_of
+from mosaik.primitives.machine_record import (
+    MachineRecord,
+    machine_record_of,
+    require_well_formed,
+    revision_of,
+)
 from mosaik.primitives.membership import configuration_codec
+from mosaik.primitives.record_changes import describe_record_changes
 from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
 from mosaik.state.changes import RowChange, touched_by
 from mosaik.state.text import value_text
@@ -84,20 +90,24 @@ def dump(
             prefix = f"{short(group_id)}  " if len(logs) > 1 else ""
             log = logs[group_id]()
             rows = ChangedRows(log)
+            records = _Records()
             for item in log.read(first, last):
                 is_empty = False
                 if isinstance(item, Finding):
                     intact = False
                 changes = rows.of(item) if isinstance(item, Entry) else None
+                recorded = records.describe(item)
                 if as_json:
                     fields = {"group": group_id.hex(), **entry_fields(item, rows.classes)}
                     if changes is not None:
                         fields["changes"] = [*map(change_fields, changes)]
+                    if recorded:
+                        fields["schema_changes"] = recorded
                     line = json.dumps(fields)
                 else:
-                    line = _ROW_BREAK.join(
-                        [prefix + format_entry(item, rows.classes), *_format_rows(item, changes)]
-                    )
+                    lines = [prefix + format_entry(item, rows.classes)]
+                    lines += [printable(recorded)] if recorded else []
+                    line = _ROW_BREAK.join([*lines, *_format_rows(item, changes)])
                 # Not click.echo: its flush after every line would take a third of the run time.
                 sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
@@ -105,6 +115,25 @@ def dump(
         print_warning("no entry is in that range; omit --from and --to to see all entries")
     if not intact:
         raise click.exceptions.Exit(1)
+
+
+class _Records:
+    """Follows the machine's records among the entries that are printed."""
+
+    def __init__(self) -> None:
+        self._last = MachineRecord()
+
+    def describe(self, item: Item) -> str:
+        """Say what an entry changes in the last record, or return ""."""
+        if not isinstance(item, Entry):
+            self._last = MachineRecord()  # A record may be among the missing entries.
+        elif item.kind is not EntryKind.COMMAND:
+            with suppress(CodecError):
+                if (record := machine_record_of(item)) is not None:
+                    require_well_formed(record)
+                    previous, self._last = self._last, record
+                    return describe_record_changes(previous, record)
+        return ""
 
 
 def _format_rows(item: Item, changes: list[RowChange] | None) -> Iterator[str]:
@@ -186,6 +215,8 @@ def format_payload(entry: Entry[Any], limit: int, classes: StandIns = UNRECORDED
             text = _format_members(payload)
         elif (record := machine_record_of(entry)) is not None:
             text = f"machine version {record.version}"
+            if revision := revision_of(record):
+                text += f", schema revision {revision}"
         elif entry.kind is EntryKind.MIGRATION:
             text = f"{len(payload):,} bytes of changes"
         elif (header := entry.session) is None:

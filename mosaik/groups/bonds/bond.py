@@ -12,6 +12,7 @@ from mosaik.errors import GroupTerminated
 from mosaik.groups.bonds import interface
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.interface import BondTermination
+from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.bonds.wire import (
     BondMessage,
     Goodbye,
@@ -24,6 +25,7 @@ from mosaik.groups.bonds.wire import (
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.results import Pending, Watch
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link
 
@@ -60,6 +62,8 @@ class Bond(interface.Bond):
         self.formed_at = self._loop.time()
         self.protocol_version = protocol_version
         self.machine = machine
+        #: The schema of the peer's `Machine`. It is None until that has arrived, and if the peer states none.
+        self.declaration: MachineRecord | None = None
         self._shared = shared
         shared.monitor(link, self, config)
 
@@ -72,6 +76,12 @@ class Bond(interface.Bond):
 
         link.on_close = closed
         link.on_frame = self._on_frame
+
+    @property
+    def awaits_declaration(self) -> bool:
+        """True until the peer's `Declaration` has arrived, if it sends one."""
+        is_sent = bool(self.machine.declared) and self.protocol_version >= PROTOCOL_0_11
+        return is_sent and self.declaration is None
 
     @property
     def id(self) -> Digest:

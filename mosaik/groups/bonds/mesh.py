@@ -61,6 +61,7 @@ from mosaik.groups.bonds.peering import Peering
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.statuses import PeerStatuses
 from mosaik.groups.bonds.wire import (
+    Declaration,
     HandshakeEnd,
     HandshakeStart,
     KeyProofs,
@@ -551,7 +552,7 @@ class Mesh:
         self.bonds.add(bond)
         self.keys.on_bonded(bond, link, theirs.proof)
         self._pacer.on_bonded(bond.remote)
-        self._schemas.forget(bond.remote)
+        self._schemas.on_bonded(bond)
         self._known[bond.remote] = None
         self._node.feed(entry)
         self._listener.on_bonded(bond)
@@ -582,6 +583,9 @@ class Mesh:
             self.statuses.on_message(bond, message)
         elif isinstance(message, KeyProofs):
             self.keys.on_message(bond, message)
+        elif isinstance(message, Declaration):
+            self._schemas.on_declaration(bond, message)
+            self._listener.wake()
         elif isinstance(message, PeerBonded):
             self._mark_known(PeerId.from_bytes(message.peer))
         else:

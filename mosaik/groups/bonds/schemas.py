@@ -6,6 +6,10 @@ Two nodes with different commands in the same machine version would read the log
 must not bond. Each side sends a digest of its schema for every version that it implements. Versions
 below the one in force are not compared, because no new command uses them.
 
+A `Machine` replays no command, and its members may differ during a rollout. So they always bond, and each
+compares its code with the log. They exchange their *declarations* if the digests of those differ. The rest of
+this applies to a `Machine` only if one end runs mosaik 0.10, which states no declaration.
+
 The code of a `Machine` may have lost the commands of superseded versions, and after a restart neither peer
 may know yet which version is in force. So they compare only the newest version that both implement. Each
 compares the version in force with its log before it runs anything.
@@ -28,9 +32,16 @@ from typing import Final, NamedTuple
 import msgspec
 
 from mosaik.errors import GroupMismatch
-from mosaik.groups.bonds.wire import MachineInfo
+from mosaik.groups.bonds.bond import Bond
+from mosaik.groups.bonds.wire import Declaration, MachineInfo
 from mosaik.primitives.ids import Digest, PeerId
-from mosaik.primitives.machine_record import Schema, describe_difference
+from mosaik.primitives.machine_record import (
+    MachineRecord,
+    Schema,
+    describe_difference,
+    machine_record_codec,
+    require_well_formed,
+)
 
 _DIGEST_SIZE: Final = 8
 _MAX_MISMATCHES: Final = 256
@@ -47,7 +58,7 @@ class SchemaCheck:
     """This node's side of the schema comparisons of one group, and their results.
 
     ``schemas`` starts with version 1. ``status`` returns ``cluster_id`` and ``in_force`` of
-    `MachineInfo`.
+    `MachineInfo`. ``declaration`` is that of `MachineCode`.
     """
 
     def __init__(
@@ -57,7 +68,11 @@ class SchemaCheck:
         *,
         auto_upgrade: bool,
         newest_only: bool = False,
+        declaration: MachineRecord | None = None,
     ) -> None:
+        self._declaration = declaration
+        self._encoded = b"" if declaration is None else machine_record_codec.encode(declaration)
+        self._declared = self._encoded and bytes(Digest.hash(self._encoded))
         self._newest_only = newest_only
         self._schemas = schemas
         self._digests = tuple(
@@ -71,11 +86,34 @@ class SchemaCheck:
     def info(self) -> MachineInfo:
         cluster_id, in_force = self._status()
         return MachineInfo(
-            len(self._schemas), self._auto_upgrade, self._digests, in_force, cluster_id
+            len(self._schemas),
+            self._auto_upgrade,
+            self._digests,
+            in_force,
+            cluster_id,
+            self._declared,
         )
+
+    def on_bonded(self, bond: Bond) -> None:
+        """Forget a difference from the peer, and start the exchange of declarations."""
+        self._mismatches.pop(bond.remote, None)
+        if not (self._declared and bond.awaits_declaration):
+            return
+        if bond.machine.declared == self._declared:
+            bond.declaration = self._declaration
+        else:
+            bond.send(Declaration(self._encoded))
+
+    def on_declaration(self, bond: Bond, message: Declaration) -> None:
+        """Keep a peer's declaration, or raise `CodecError` if it is malformed."""
+        declaration = machine_record_codec.decode(message.record)
+        require_well_formed(declaration)
+        bond.declaration = declaration
 
     def first_difference(self, ours: MachineInfo, theirs: MachineInfo) -> int:
         """Return the lowest version in use whose schemas differ, or 0. Both ends get the same result."""
+        if ours.declared and theirs.declared:
+            return 0
         newest = min(ours.version, theirs.version) if self._newest_only else 1
         lowest = max(ours.in_force, theirs.in_force, newest)
         pairs = enumerate(zip(ours.digests, theirs.digests, strict=False), 1)
@@ -91,13 +129,15 @@ class SchemaCheck:
         """Remember that a peer has another schema for ``version``, and return the error."""
         difference = describe_difference(self.schema(version), schema, f"on peer {peer.short}")
         error = GroupMismatch.at(version, difference)
+        if self._declared:
+            error = GroupMismatch(
+                f"the commands were changed: {difference}. That peer runs mosaik 0.10. Upgrade mosaik "
+                "on every member with unchanged classes, and deploy the change afterwards"
+            )
         if peer in self._mismatches or len(self._mismatches) < _MAX_MISMATCHES:
             verified_in = theirs.cluster_id if theirs.in_force == version else b""
             self._mismatches[peer] = _Mismatch(error, verified_in)
         return error
-
-    def forget(self, peer: PeerId) -> None:
-        self._mismatches.pop(peer, None)
 
     def mismatch(self, is_listed: Callable[[PeerId], bool]) -> GroupMismatch | None:
         """Return a difference from a peer that still lists the group, or None."""

@@ -9,7 +9,12 @@ from mosaik.consensus import Envelope
 from mosaik.groups.bonds.versions import FIRST, VersionRange
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineVersion, Schema
+from mosaik.primitives.machine_record import (
+    MAX_MACHINE_VERSION,
+    MAX_RECORD_BYTES,
+    MachineVersion,
+    Schema,
+)
 from mosaik.primitives.position import MAX_COUNT, Count
 
 #: The protocol name with which bonds are dialled. It stays the same across `versions`.
@@ -43,6 +48,7 @@ class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
             empty where the machine has no schema.
         in_force: The version in force after the last entry that it has applied.
         cluster_id: Its cluster, if it has verified its schema of that version against the log.
+        declared: The digest of its `Declaration`. It is empty for a `StateMachine`, and in mosaik 0.10.
     """
 
     version: MachineVersion = 1
@@ -50,6 +56,7 @@ class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
     digests: Annotated[tuple[bytes, ...], Meta(max_length=MAX_MACHINE_VERSION)] = ()
     in_force: MachineVersion = 1
     cluster_id: Annotated[bytes, Meta(max_length=32)] = b""
+    declared: Annotated[bytes, Meta(max_length=32)] = b""
 
 
 class HandshakeStart(msgspec.Struct, frozen=True, array_like=True):
@@ -275,6 +282,15 @@ class UpgradeReply(_Message, frozen=True, tag=31):
     refusal: Annotated[str, Meta(max_length=4096)]
 
 
+class Declaration(_Message, frozen=True, tag=32):
+    """The schema of the sender's code, as the encoded `MachineRecord` with which it would start a group.
+
+    It is the first message to a peer whose `MachineInfo.declared` is another digest.
+    """
+
+    record: Annotated[bytes, Meta(max_length=MAX_RECORD_BYTES)]
+
+
 class SnapshotPoint(_Message, frozen=True, tag=20):
     """The leader's request for a snapshot at ``index``, with the thresholds of its own `SnapshotPolicy`.
 
@@ -342,6 +358,7 @@ BondMessage = (
     | Receiving
     | UpgradeRequest
     | UpgradeReply
+    | Declaration
     | SnapshotMessage
     | SnapshotPoint
     | StateDigest

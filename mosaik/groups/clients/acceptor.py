@@ -224,7 +224,7 @@ class ClientAcceptor:
         status, limit = service.publish_status(), self._limit_reached()
         if limit or status.draining:
             return Refusal(proof, RefusalCause.UNAVAILABLE, limit or status.problem, status.members)
-        service.admit(link, hello.version, proved, entry, min(expires, proved.expires))
+        service.admit(link, hello, proved, entry, min(expires, proved.expires))
         return None
 
     def _limit_reached(self) -> str:

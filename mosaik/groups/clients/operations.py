@@ -27,6 +27,7 @@ from mosaik.groups.runtime.changes import (
     upgrade,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.recorded_schema import RecordedSchema, read_schema
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
@@ -127,7 +128,7 @@ class TakeSnapshot(_Operation, frozen=True, tag=3):
 
 
 class Upgrade(_Operation, frozen=True, tag=4):
-    """Put the newest common machine version in force."""
+    """Put the newest common machine version and schema in force."""
 
     async def run(self, running: RunningGroup) -> int:
         return await upgrade(running)
@@ -173,6 +174,15 @@ class CancelTimer(_Operation, frozen=True, tag=8):
         return await cancel_timer(running, self.key)
 
 
+class GetSchema(_Operation, frozen=True, tag=9):
+    """Report the schema in force, and which of some commands a timer holds. mosaik 0.10 lacks it."""
+
+    commands: tuple[str, ...] = ()
+
+    async def run(self, running: RunningGroup) -> RecordedSchema:
+        return await read_schema(running, self.commands)
+
+
 class FinishKeyRotation(_Operation, frozen=True, tag=20):
     """Retire the keys before the operator's own. The result lists the members that were removed."""
 
@@ -205,6 +215,7 @@ ForCredentials = (
     | TakeBackup
     | ListTimers
     | CancelTimer
+    | GetSchema
 )
 Operation = ForCredentials | Revoke | FinishKeyRotation
 

@@ -33,7 +33,6 @@ class OutcomeCodec:
 
     def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
         self._results = result_codec_of(machine, across_versions=True)
-        self._version = machine.version
         self._result_type = internals_of(machine).result_type
 
     def encode_result(self, result: Any) -> bytes:
@@ -57,9 +56,9 @@ class OutcomeCodec:
             return None
 
     def decode_results(
-        self, items: Sequence[Any], requests: Iterable[Any], version: int = 1
+        self, items: Sequence[Any], requests: Iterable[Any], may_have_new_literals: bool = False
     ) -> Sequence[Any]:
-        """Return the results for items of `results_codec`, from a member that implements ``version``.
+        """Return the results for items of `results_codec`.
 
         A `CodecError` takes the place of one that cannot be decoded.
         """
@@ -69,7 +68,7 @@ class OutcomeCodec:
             results.append(
                 CodecError(_UNDECODABLE) if type(result) is UnavailableResult else result
             )
-        return list(map(self._mark, results, requests)) if version > self._version else results
+        return list(map(self._mark, results, requests)) if may_have_new_literals else results
 
     def _mark(self, result: Any, request: Any) -> Any:
         with suppress(RecursionError):  # A result that is nested so deeply stays as it is.

@@ -56,7 +56,7 @@ async def transfer(running: RunningGroup, peer: bytes | None) -> None:
 
 
 async def upgrade(running: RunningGroup) -> int:
-    """Put the newest machine version that every member runs in force, and return it."""
+    """Put the newest machine version and schema that every member runs in force. Return the version."""
     activation = running.host.activation
     in_force = running.state.machine_version
     call = secrets.token_bytes(16)
@@ -67,10 +67,10 @@ async def upgrade(running: RunningGroup) -> int:
             while (view := running.view) is None:
                 await running.caught_up()
             target = activation.target(view)
-            while in_force.value < target:
+            while not activation.has_reached(target):
                 if (reply := activation.replies.get(call)) is None:
                     pass
-                elif reply.in_force >= target:
+                elif reply.in_force >= target > in_force.value:
                     reason = f"this node is still applying version {target}, which is in force"
                 elif reply.refusal:
                     raise VersionNotInForce(
@@ -80,13 +80,13 @@ async def upgrade(running: RunningGroup) -> int:
                     reason = "the leader failed during the migration"
                     limit.reschedule(asyncio.get_running_loop().time() + running.leader_timeout)
                 else:
-                    reason = "the leader is not connected to every member"
+                    reason = "the leader is not connected to every member, or their code differs"
                 # Repeat the request: the leader may change, or lack a bond for a moment.
                 activation.request_upgrade(call)
                 interval = min(running.settings.heartbeat_interval, _UPGRADE_INTERVAL)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(interval):
-                        await in_force.until(lambda now: now >= target)
+                        await running.state.applied.until(lambda _: activation.has_reached(target))
             return in_force.value
     except TimeoutError:
         raise OutcomeUnknown(

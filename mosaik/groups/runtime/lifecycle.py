@@ -44,6 +44,7 @@ from mosaik.errors import (
     ApplyError,
     ConfigError,
     CorruptEntry,
+    GroupMismatch,
     GroupTerminated,
     InvalidBatch,
     MosaikError,
@@ -72,6 +73,7 @@ from mosaik.groups.runtime.machine.versions.code import require_stored_record
 from mosaik.groups.runtime.old_data import refuse_old_data
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.groups.runtime.reset_advice import advise_reset
 from mosaik.groups.runtime.rotation import RetiredKeys
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
@@ -154,6 +156,8 @@ class RunningGroup:
         self.is_volatile = True
         """False if the log that was opened last survives the process."""
         self._served = False
+        #: The URL of the store, if its log had no other member when the node started.
+        self._sole_store = ""
         #: The corruption that could not be repaired, and the indices that were.
         self._corruption: CorruptEntry | None = None
         self._repaired: set[int] = set()
@@ -235,6 +239,7 @@ class RunningGroup:
             self.mesh.start()
             await self._serve_despite_shortages()
         except MosaikError as error:
+            self._add_reset_advice(error)
             # Log the traceback only if the application's own code raised.
             cause = error.__cause__ if isinstance(error, ApplyError) else None
             extra = self.activity.log_fields("ended")
@@ -322,6 +327,7 @@ class RunningGroup:
         try:
             if not self._served:
                 await self._refuse_old_data(opened)
+                self._sole_store = opened.describe().url if _is_sole(opened) else ""
                 await require_stored_record(self.host.applier.code, opened)
                 if opened.store.keys and (archive := self._open_archive(opened)):
                     await archive.apply_keys(opened.recovered.snapshot)
@@ -489,6 +495,7 @@ class RunningGroup:
         return True
 
     def _on_fatal(self, error: MosaikError) -> None:
+        self._add_reset_advice(error)
         # Fail callers now, not after the store has closed. They would be told to retry meanwhile.
         self.cause = error
         self.has_ended = True
@@ -496,6 +503,15 @@ class RunningGroup:
         self._driver.stop(self.terminated)
         if not self._interrupt.done():
             self._interrupt.set_exception(error)
+
+    def _add_reset_advice(self, error: MosaikError) -> None:
+        """Extend a sole node's refusal of its code, once. No other member could restore its data."""
+        url, self._sole_store = self._sole_store, ""
+        members = self.view.configuration.members if self.view else ()
+        if url and isinstance(error, GroupMismatch) and not error.peer and len(members) <= 1:
+            group = self.config.group_id.short
+            advice = advise_reset(url, self.policy, self.node.data_dir, group)
+            error.args = (f"{error}.\n{advice}",)
 
     def _on_left(self) -> None:
         """Handle the removal that this replica requested. The caller of ``leave()`` may have timed out."""
@@ -582,6 +598,11 @@ class RunningGroup:
             else:
                 return
         raise self.terminated()
+
+
+def _is_sole(opened: OpenedLog) -> bool:
+    configurations = opened.recovered.configurations
+    return bool(configurations) and len(configurations[-1][1].members) == 1
 
 
 def _require_not_durable_member(core: Consensus) -> None:

@@ -124,6 +124,7 @@ class StatePublisher:
         #: The node is online once it has applied this index. 0 while it has no usable leader.
         self._catch_up_index = 0
         self._is_suspended = False
+        self._is_held = False
         #: The leader and term that were recorded last, and the last term of this node's campaigns.
         self._leadership: tuple[Replica | None, int] = (None, 0)
         self._campaign_term = 0
@@ -238,9 +239,16 @@ class StatePublisher:
         self._is_suspended = is_suspended
         self._update_online()
 
+    def hold(self, *, is_held: bool) -> None:
+        """Keep the node from coming online while it records its schema. One that is online stays so."""
+        was_held, self._is_held = self._is_held, is_held
+        if was_held and not is_held:
+            self._update_online()
+
     def _update_online(self) -> None:
+        online = self._state.online
         is_caught_up = 0 < self._catch_up_index <= self._state.applied.value
-        self._state.online.set(is_caught_up and not self._is_suspended)
+        online.set(is_caught_up and not self._is_suspended and (online.value or not self._is_held))
 
     def on_detached(self) -> None:
         """Report the node as offline and leaderless while its store is being reopened."""

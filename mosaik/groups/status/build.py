@@ -15,6 +15,7 @@ from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.status.pending import describe_pending
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
 from mosaik.groups.status.reports import (
     AttributeSize,
@@ -59,6 +60,7 @@ def build_report(running: RunningGroup) -> GroupReport:
     inventory = running.snapshots.inventory
     snapshot_url = inventory.archive.store.url if inventory is not None else ""
     size = StateSize() if applier.is_suspended else internals_of(machine).measure()
+    pending_changes, pending_reason = describe_pending(running, view)
     report = GroupReport(
         group=running.config.group_id.hex(),
         peer=running.node.peer.hex(),
@@ -80,6 +82,8 @@ def build_report(running: RunningGroup) -> GroupReport:
         applied=applier.applied,
         last_index=view.last_index,
         machine_version=applier.version,
+        pending_changes=pending_changes,
+        pending_reason=pending_reason,
         kind=("durable" if view.configuration.durable else "volatile") if members else None,
         members=members,
         bonds=tuple(bond.remote.hex() for bond in running.bonds),

@@ -182,6 +182,11 @@ CATALOG: Final = {
         "The migration to version {version} failed with {error}, so the old version stays in force.",
         "The node's log has the traceback. Deploy a fix, or correct the data and run `mosaik upgrade`.",
     ),
+    "schemas_differ": (
+        "warning",
+        "No change of the schema is recorded until the members agree: {conflict}.",
+        "Start every member with the same release of the application.",
+    ),
     "timer_failed": (
         "warning",
         "Timers have failed and will be tried again: {count}. The next runs {command}, and its attempt "
@@ -318,6 +323,8 @@ def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("migration_failed", version=failure.version, error=failure.error)
     elif running.host.leader.runs_migrations and (version := activation.pending_version(view)):
         yield problem("migrating", version=version)
+    if view.is_leader and (conflict := activation.rollout(view).describe_conflict()):
+        yield problem("schemas_differ", conflict=conflict)
 
 
 def _describe_split(running: RunningGroup) -> str:

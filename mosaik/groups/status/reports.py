@@ -170,6 +170,10 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         applied: The index of the last applied entry.
         last_index: The index of the last entry in the log, committed or not.
         machine_version: The machine version in force after the last applied entry.
+        pending_changes: Up to 100 additions of this node's `Machine` that are not in force, in the words
+            of ``mosaik schema check``. They are no problem.
+        pending_reason: What keeps those, or the changes of another member, from being recorded. Empty
+            if nothing does.
         kind: ``"durable"`` or ``"volatile"``, as decided at bootstrap. None until this node has a
             configuration.
         members: The members of the latest configuration.
@@ -221,6 +225,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     applied: int
     last_index: int
     machine_version: int = 1
+    pending_changes: tuple[str, ...] = ()
+    pending_reason: str = ""
     kind: Literal["durable", "volatile"] | None = None
     members: tuple[MemberReport, ...]
     bonds: tuple[str, ...]

@@ -80,7 +80,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     The class statement takes two keywords, and a subclass inherits both:
 
     * `name` identifies the machine and is part of the group id. Only a base class may omit it.
-    * `version` is the newest version that the class implements. It starts at 1.
+    * `version` is the newest version that the class implements. It starts at 1. Raise it to convert or
+      remove state; additions need none.
 
     A generic machine gets its types from a subscript, as in `Cache[str, int]()`, or from a subclass.
 
@@ -292,6 +293,10 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         transaction, context = self.__require_command("schedule()"), self.context
         # The copy has real containers in place of views.
         encoded = self.__definition.encode_scheduled(copy_value(command), context.version)
+        if (
+            context.version <= self._mosaik_runner.record.version
+        ):  # A migration precedes its record.
+            encoded = self._mosaik_runner.commands.limit(encoded, "it schedules")
         timers = transaction.timers_to_change(check_timer_key(key))
         timers.start(key, encoded, context.time_ms, after)
 
@@ -377,8 +382,6 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             definition.required_version,
             definition.schema,
             definition.result_type,
-            definition.state.default_fingerprints,
-            definition.describe_types,
             self._mosaik_runner.history,
             is_event_chunk=is_event_chunk,
             may_hold_old_events=self._mosaik_runner.may_hold_old_events,
@@ -386,10 +389,15 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
             max_command_bytes=MAX_COMMAND_BYTES,
             retires_commands=True,
+            commands=definition.command_calls,
+            queries=definition.query_calls,
+            read_older=self._mosaik_runner.read_command,
+            with_earliest_keys=self._mosaik_runner.with_earliest_keys,
             describe_misuse=describe_misuse,
             describe_undecodable=describe_undecodable,
             reset=self._mosaik_runner.reset,
             restore=self._mosaik_runner.restore,
+            logs_results=True,
         )
 
     def _mosaik_kind(self) -> MachineKind:

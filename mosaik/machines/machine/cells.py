@@ -23,7 +23,7 @@ from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Change, Rows
 from mosaik.machines.values.classes import Classes, Layout, has_identity, remember
 from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue
-from mosaik.machines.values.stream import Reader, Writer, flat_shape, pack, unpack
+from mosaik.machines.values.stream import Reader, Writer, flat_shape, pack, unpack, unset_defaults
 
 HEADERS: Final = "@headers"
 #: The limit for decoded values. Each counts with twice its cell and `_PART_BYTES` for each part.
@@ -123,14 +123,13 @@ class CellCodec:
         if ATOMS.issuperset(map(type, tokens[1:])):
             (header,) = writer.headers
             tokens.append(tokens.pop(0)[1])
-            shape = flat_shape(value.__class__)
-            if shape is not None and shape.cls not in self._classes.omitted:
+            if (shape := flat_shape(self._classes, value.__class__)) is not None:
                 names = self._classes.layout(header).names
                 self._flat[shape.cls] = shape, names, header, header_id(header)
         else:
             tokens.append(None)
             self._flat.pop(value.__class__, None)
-        return pack(tokens), writer.headers, writer.numbers
+        return pack(tokens), writer.headers, writer.numbers.keys() - writer.constants.keys()
 
     def decode(self, cell: bytes, header_of: Callable[[bytes], bytes], keep: bool = False) -> Any:
         """Return a new value. With `keep`, add it to `immutable` if it is."""
@@ -138,7 +137,7 @@ class CellCodec:
         if (name := tokens.pop()) is None:
             reader = Reader(self._classes, partial(self._layout, header_of))
             value = reader.read(iter(tokens))
-            is_immutable = keep and all(map(_is_immutable, reader.layouts))
+            is_immutable = keep and all(map(self._is_immutable, reader.layouts))
         else:
             build, is_immutable = self._builders.get(name) or self._builder(header_of, name)
             value = build(tokens)
@@ -185,12 +184,22 @@ class CellCodec:
         def read(parts: list[Any]) -> Any:
             return Reader(self._classes, lambda _: layout).read(iter([(len(parts), name), *parts]))
 
-        is_direct = not (layout.added or layout.removed)
-        builder = layout.shape.builder(layout.names) if is_direct else read, _is_immutable(layout)
+        build = layout.shape.builder(layout.names) if layout.is_direct else read
+        builder = build, self._is_immutable(layout)
         remember(self._builders, name, builder)
-        if is_direct and layout.shape.is_mutable:
+        if layout.is_direct and layout.shape.is_mutable:
             remember(self.mutable_builders, name, builder[0])
         return builder
+
+    def _is_immutable(self, layout: Layout) -> bool:
+        shape = layout.shape
+        if layout.has_identity or shape.is_mutable or shape.may_change or layout.is_foreign:
+            return False
+        added = (each for each in layout.added if each.name not in layout.names)
+        defaults = [self._classes.default_of(shape.cls, each) for each in added]
+        defaults += unset_defaults(self._classes, layout).values()
+        has_private = getattr(shape.cls, "__private_attributes__", None)
+        return not has_private and ATOMS.issuperset(map(type, defaults))
 
 
 def find_header(rows: Rows, name: bytes) -> bytes:
@@ -199,10 +208,3 @@ def find_header(rows: Rows, name: bytes) -> bytes:
     if row is None or not isinstance(row[1], bytes):
         raise CodecError(f"the rows lack the header {name.hex()}")
     return row[1]
-
-
-def _is_immutable(layout: Layout) -> bool:
-    if layout.has_identity or layout.shape.is_mutable or layout.shape.may_change:
-        return False
-    has_private = getattr(layout.shape.cls, "__private_attributes__", None)
-    return not has_private and all(type(it.fixed_default()) in ATOMS for it in layout.added)

@@ -1,6 +1,8 @@
 """Creation of the state machine that a configuration file names."""
 
 from importlib import import_module
+from pathlib import Path
+from traceback import walk_tb
 from typing import Any, Final, TypeGuard
 
 from mosaik.errors import ConfigError
@@ -16,12 +18,34 @@ def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
     module, _, attribute = name.partition(":")
     try:
         machine: object = getattr(import_module(module), attribute)()
-    except (ImportError, AttributeError, TypeError, ValueError) as error:
-        remedy = _remedy(error, module, attribute)
-        raise ConfigError(f"cannot create the state machine {name!r}: {error}; {remedy}") from error
+    except Exception as error:
+        problem = _describe(error, module, attribute)
+        raise ConfigError(f"cannot create the state machine {name!r}: {problem}") from error
     if not _is_machine(machine):
         raise ConfigError(f"{name!r} returned a {type(machine).__name__}, not a StateMachine")
     return machine
+
+
+def _describe(error: Exception, module: str, attribute: str) -> str:
+    """Say where the application's code has failed, or else how to correct the name."""
+    place = _place_in(module.partition(".")[0], error)
+    if isinstance(error, ConfigError):
+        return f"{error}{place}"
+    if isinstance(error, SyntaxError):
+        return f"SyntaxError: {error}"
+    if place and not isinstance(error, ImportError):
+        return f"{type(error).__name__}: {error}{place}"
+    return f"{error}; {_remedy(error, module, attribute)}"
+
+
+def _place_in(package: str, error: Exception) -> str:
+    """Name the last line of a package that an error has passed, or return ""."""
+    places = [
+        f" ({Path(frame.f_code.co_filename).name}, line {line})"
+        for frame, line in walk_tb(error.__traceback__)
+        if frame.f_globals.get("__name__", "").partition(".")[0] == package != "mosaik"
+    ]
+    return places[-1] if places else ""
 
 
 def _remedy(error: Exception, module: str, attribute: str) -> str:

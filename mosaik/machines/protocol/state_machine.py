@@ -13,6 +13,7 @@ from mosaik.machines.protocol.events import EventHistory
 from mosaik.machines.values.copying import detach
 from mosaik.machines.values.result_codec import NO_TYPED_RESULTS, ResultCodec, TypedResults
 from mosaik.primitives.access import Caller
+from mosaik.primitives.calls.adapter import Calls
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
@@ -117,11 +118,6 @@ class Internals(NamedTuple):
         schema: Describes the commands of one version, as the shape of each part by its path. Members
             compare it with each other and with the log. An empty mapping is not compared.
         result_type: Returns the declared type of the result of a command or query.
-        state_defaults: Returns a fingerprint of each part of a version's empty state, by its name.
-            The log records them with each version. A node whose code gives a recorded name another
-            fingerprint stops, because it would replay the log to another state.
-        state_types: Returns the classes that each part of the state may hold, by its path, and the
-            numbers of enum members. The log records them too. A node whose code drops one stops.
         event_history: The events that `Group.read_events` serves. They are part of the state. This
             and `leader_timers` are the same objects for the life of the machine.
         leader_timers: The timers for which the leader proposes commands.
@@ -139,17 +135,21 @@ class Internals(NamedTuple):
         measure: Returns the size of the state. It must be quick.
         max_command_bytes: The largest encoded command, if that is less than an entry can hold.
         retires_commands: True if the code may lack the commands of superseded versions.
+        commands: The commands of a `Machine`, whose peers and clients may have others.
+        queries: Likewise its queries.
+        read_older: Decodes a command of older code, which the command type alone may refuse.
+        with_earliest_keys: Gives keyed payloads the fingerprints that they had before any addition.
         describe_misuse: Returns the remedy for a value that is not the expected `Command` or `Query`, or "".
         describe_undecodable: Returns why a peer's or a client's command could not be decoded.
         reset: Takes the place of the machine's `reset`, if that refuses callers once it has joined.
         restore: Likewise for `restore`.
+        logs_results: True if the log holds the leader's results. Other code reads them, so they have every
+            field, and a member may meet one that it lacks.
     """
 
     required_version: Callable[[Any], int]
     schema: Callable[[int], Mapping[str, str]]
     result_type: Callable[[Any], Any] = lambda _: Any
-    state_defaults: Callable[[int], Mapping[str, str]] = lambda _: {}
-    state_types: Callable[[], Mapping[str, str]] = dict
     event_history: EventHistory | None = None
     leader_timers: Timers | None = None
     set_query_context: Callable[[Callable[[], ApplyContext]], None] = lambda _: None
@@ -163,10 +163,15 @@ class Internals(NamedTuple):
     measure: Callable[[], StateSize] = StateSize
     max_command_bytes: int | None = None
     retires_commands: bool = False
+    commands: Calls | None = None
+    queries: Calls | None = None
+    read_older: Callable[[bytes], Any] | None = None
+    with_earliest_keys: Callable[[list[bytes]], list[bytes]] = list
     describe_misuse: Callable[[object, type], str] = lambda _request, _expected: ""
     describe_undecodable: Callable[[CodecError], str] = str
     reset: Callable[[], None] | None = None
     restore: Callable[[Iterable[bytes]], None] | None = None
+    logs_results: bool = False
 
 
 @lru_cache(maxsize=256)
@@ -407,8 +412,13 @@ def result_codec_of(
 ) -> ResultCodec:
     """Return a new codec for a machine's results."""
     declared = (machine.command_type, machine.query_type, machine.result_type)
-    typed = internals_of(machine).typed_results
-    return ResultCodec(declared, typed=typed, across_versions=across_versions)
+    internals = internals_of(machine)
+    create = partial(
+        ResultCodec, declared, typed=internals.typed_results, omits_since=not internals.logs_results
+    )
+    if across_versions or not internals.logs_results:
+        return create(across_versions=across_versions)
+    return create(fallback=create(across_versions=True))
 
 
 def has_complete_snapshots(machine: object, built_in: type, attributes: Collection[str]) -> bool:

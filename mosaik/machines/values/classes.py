@@ -9,7 +9,7 @@ declared class is found by its name. If no class has that name any more, it is f
 
 import sys
 from collections import abc
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, NamedTuple, get_args, get_origin
@@ -17,9 +17,11 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, get_args, get_ori
 import msgspec
 
 from mosaik.errors import CodecError
+from mosaik.machines.values.forms import is_foreign, is_left_to_class
 from mosaik.machines.values.keys import has_places
 from mosaik.machines.values.shapes import (
     ATOMS,
+    PARSED_ZONE,
     STANDARD,
     Names,
     Shape,
@@ -31,12 +33,10 @@ from mosaik.machines.values.table import Table
 from mosaik.machines.values.unknown import Unknown
 from mosaik.primitives.encoding.annotations import (
     annotations_within,
-    bare_type,
     class_in,
     is_union,
     parts_of,
     unaliased,
-    union_members,
     variables_of,
 )
 from mosaik.primitives.encoding.records import (
@@ -46,10 +46,11 @@ from mosaik.primitives.encoding.records import (
     fields_of,
     is_model,
     is_record,
+    private_fields_of,
     retired_of,
 )
 from mosaik.primitives.encoding.text_classes import text_classes_of
-from mosaik.primitives.encoding.wire_type import validated_class
+from mosaik.primitives.encoding.wire_type import allows_extra, validated_class
 
 _STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
 _CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset, *FROZEN_DICTS)
@@ -59,7 +60,7 @@ ANY_VALUE: Final = object()
 _MAX_LAYOUTS: Final = 1024
 
 
-def _classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, Any]]:
+def classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, Any]]:
     """Yield the path, the annotation and the class of each part of a type that stands for values."""
     for path, part in annotations_within(of, retired_by):
         cls = get_origin(part) or part
@@ -73,7 +74,7 @@ def _classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, An
 
 def declared_by(types: Iterable[Any], retired_by: int = 0) -> Iterable[Any]:
     """Yield the classes that types add to the standard ones, without what a version has retired."""
-    for cls in (cls for of in types for _, _, cls in _classes_within(of, retired_by)):
+    for cls in (cls for of in types for _, _, cls in classes_within(of, retired_by)):
         found = [cls]
         if is_model(cls):  # `Box(...)` may stand for a `Box[int]`.
             found += [cls.__pydantic_generic_metadata__["origin"] or cls]
@@ -82,55 +83,9 @@ def declared_by(types: Iterable[Any], retired_by: int = 0) -> Iterable[Any]:
         yield from (each for each in found if each not in _STANDARD_NAMES and shape_of(each))
 
 
-def kinds_within(of: Any, path: str, seen: set[Any]) -> Iterable[tuple[str, str]]:
-    """Yield the path and kind of each part of a type. Records and enums may be renamed, so none is named."""
-    members = [*map(bare_type, union_members(of))]
-    records = sum(is_record(class_in(each)) for each in members)
-    for member in members:
-        cls = validated_class(member) or class_in(member)
-        if cls is Literal:
-            yield from ((path, _kind(it.__class__)) for it in get_args(member))
-            continue
-        yield path, _kind(cls)
-        if (key := cls if is_record(cls) else repr(member)) not in seen:  # types can be recursive
-            seen.add(key)
-            own = f"{path}({_name_of(cls)})" if is_record(cls) and records > 1 else path
-            for at, inner in parts_of(member, own):
-                yield from kinds_within(inner, at, seen)
-            seen.discard(repr(member))  # A record is described only once, which bounds the size.
-
-
-def numbers_within(of: Any) -> Iterable[tuple[str, str]]:
-    """Yield "@Enum.MEMBER" and the number of each member. `auto()` changes them when one is inserted."""
-    for _, _, cls in _classes_within(of):
-        for name, member in cls.__members__.items() if issubclass(cls, Enum) else ():
-            if type(member.value) is int:
-                yield f"@{_name_of(cls)}.{name}", str(member.value)
-
-
-def key_bases(of: Any, name: str) -> Iterable[tuple[str, str]]:
-    """Yield the path and the base of each enum in an attribute's keys. It decides where their rows are."""
-    for member in map(bare_type, union_members(bare_type(of))):
-        container = class_in(member)
-        is_keyed = isinstance(container, type) and issubclass(container, abc.Mapping | abc.Set)
-        for key in get_args(member)[:1] if is_keyed else ():
-            for path, _, cls in _classes_within(key):
-                if issubclass(cls, Enum):
-                    base = next((it for it in cls.__mro__ if it in ATOMS or it is tuple), Enum)
-                    yield f"{name}[key]{path}.__base__", base.__name__
-
-
-def _kind(cls: Any) -> str:
-    if not isinstance(cls, type) or cls is object or cls.__module__ == abc.__name__:
-        return "Any"
-    if is_record(cls):
-        return "dict" if issubclass(cls, dict) else "record"
-    return "enum" if issubclass(cls, Enum) else cls.__name__
-
-
 def require_storable(of: Any) -> None:
     """Raise `CodecError`, with the field's path and a remedy, unless a type's values can be saved."""
-    for path, part, cls in _classes_within(of):
+    for path, part, cls in classes_within(of):
         if problem := _unstorable(part, cls):
             raise CodecError(f"at {path}: {problem}" if path else problem)
 
@@ -145,7 +100,7 @@ def require_storable_state(of: Any) -> None:
                 f"Retired has no effect inside {path or part}; put it around the whole type, as in "
                 "Annotated[str | None, Retired(2)]"
             )
-    for _, part, cls in _classes_within(of):
+    for _, part, cls in classes_within(of):
         for key in get_args(part)[:1] if issubclass(cls, abc.Mapping) else ():
             for path, each in annotations_within(key):
                 if retired_of(each) < retired_of(of):
@@ -153,7 +108,16 @@ def require_storable_state(of: Any) -> None:
                         f"{path} is part of a key, so retiring it could merge entries; move them to "
                         "a new attribute with another class of keys, and retire this one"
                     )
-    for _, _, cls in _classes_within(of):
+    for _, part, cls in classes_within(of):
+        for key in map(
+            class_in, get_args(part)[:1] if issubclass(cls, abc.Mapping | abc.Set) else ()
+        ):
+            if _has_hidden_dict(key):
+                raise CodecError(
+                    f"{key.__name__} is a key or an item of a set, but its extra fields or private "
+                    "attributes can change; declare them as fields"
+                )
+    for _, _, cls in classes_within(of):
         shape = shape_of(cls) if is_record(cls) else None
         if shape is None or not (cached := cached_properties(cls)):
             continue
@@ -197,17 +161,20 @@ def _unstorable(part: Any, cls: Any) -> str:
 
 def is_immutable(of: Any) -> bool:
     """Return True if a type says that no command can modify its values, at any depth."""
-    for _, part, cls in _classes_within(of):
+    for _, part, cls in classes_within(of):
         if cls in ATOMS:
             continue
         shape = shape_of(cls)
         if shape is None or shape.is_mutable or (cls in _CONTAINERS and not get_args(part)):
             return False
-        if is_model(cls) and (
-            cls.__private_attributes__ or cls.model_config.get("extra") == "allow"
-        ):
+        if _has_hidden_dict(cls):
             return False
     return True
+
+
+def _has_hidden_dict(cls: Any) -> bool:
+    """Return True for a model with private attributes or extra fields, which are mutable if it is frozen."""
+    return allows_extra(cls) or (is_model(cls) and bool(cls.__private_attributes__))
 
 
 @lru_cache(maxsize=1024)
@@ -220,7 +187,7 @@ def has_identity(cls: Any) -> bool:
     shape = shape_of(cls)
     if shape is None or shape.is_mutable or not shape.is_object or _unstorable(cls, cls):
         return shape is not None and shape.is_mutable
-    inner = {each for field in fields_of(cls) for _, _, each in _classes_within(field.annotation)}
+    inner = {each for field in fields_of(cls) for _, _, each in classes_within(field.annotation)}
     return cls in inner or any(it is not None and it.is_mutable for it in map(shape_of, inner))
 
 
@@ -249,6 +216,9 @@ class Layout(NamedTuple):
     Attributes:
         added: The fields that the saved parts lack, which get their defaults.
         removed: The saved fields that the class lacks.
+        unset: The fields that the writer's class had and its instance lacked. They get any plain default.
+        is_foreign: Whether another kind of class wrote the parts; see `mosaik.machines.values.forms`.
+        private: The private attributes of a model that have a default.
     """
 
     shape: Shape
@@ -256,6 +226,14 @@ class Layout(NamedTuple):
     has_identity: bool = False
     added: tuple[RecordField, ...] = ()
     removed: Names = ()
+    unset: tuple[RecordField, ...] = ()
+    is_foreign: bool = False
+    private: tuple[RecordField, ...] = ()
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the shape can build a value from the parts as they are."""
+        return not (self.added or self.removed or self.unset or self.is_foreign)
 
 
 class _Factory(Shape):
@@ -289,6 +267,12 @@ class Classes:
     `across_versions`, a class is found only by its name, and an undeclared one is read as `Unknown`.
 
     `omitted` has, by class and field, the default at which a writer leaves the field out, or `ANY_VALUE`.
+    `default_of` returns the value of a field that a saved record lacks, or raises `TypeError`. With
+    `omits_since`, a writer also leaves out a field with `Since` that has its default, and one that the
+    instance leaves to its class. That code must then never change those defaults.
+
+    `former_names` has the `name` that the log records for a class, where the code has another. A reader
+    knows both names. A writer uses the one in `written_names`, if there is one.
     """
 
     def __init__(
@@ -298,9 +282,14 @@ class Classes:
         *,
         drop_factories: bool = False,
         across_versions: bool = False,
+        omits_since: bool = True,
     ) -> None:
+        self.omits_since: Final = omits_since
+        self.default_of: Callable[[Any, RecordField], Any] = lambda _, field: field.fixed_default()
         self.across_versions: Final = across_versions
         self.omitted: Final[dict[Any, dict[str, Any]]] = {}
+        self.former_names: Mapping[Any, tuple[str, str]] = {}
+        self.written_names: Mapping[Any, tuple[str, str]] = {}
         self._drop_factories = drop_factories
         self.declared: dict[Any, None] = {}
         self._factories: dict[str, Any] = {
@@ -319,8 +308,9 @@ class Classes:
                 self._headers, self._layouts = {}, {}
 
     def is_renamed(self, encoded: bytes) -> bool:
-        """Return True if the class of a record's header has another name now."""
-        return _decode_header(encoded).name != _name_of(self.layout(encoded).shape.cls)
+        """Return True if the class of a header has another name now."""
+        header, cls = _decode_header(encoded), self.layout(encoded).shape.cls
+        return cls in self.declared and (header.name, header.module) != self.name(cls)
 
     def is_current(self, encoded: bytes) -> bool:
         """Return True if a value that is read with this header is certain to be written as it was."""
@@ -328,7 +318,9 @@ class Classes:
         cls = layout.shape.cls
         if isinstance(layout.shape, _Factory):
             return encoded == self.factory_header(cls)
-        if layout.added or layout.removed or getattr(cls, "__private_attributes__", None):
+        if not layout.is_direct or getattr(cls, "__private_attributes__", None):
+            return False
+        if layout.shape.ordered(layout.names) != layout.names:
             return False
         if issubclass(cls, Enum) and layout.names[0] not in cls.__members__:
             return False
@@ -370,8 +362,10 @@ class Classes:
                 f"the class {cls.__qualname__} is not declared; name it in the annotation, in a "
                 "union if there are several"
             )
-        is_unique = sum(_name_of(each) == _name_of(cls) for each in self.declared) == 1
-        return _name_of(cls), "" if is_unique else _module_of(cls)
+        if cls in self.written_names:
+            return self.written_names[cls]
+        is_unique = sum(name_of(each) == name_of(cls) for each in self.declared) == 1
+        return name_of(cls), "" if is_unique else _module_of(cls)
 
     def layout(self, encoded: bytes) -> Layout:
         """Return a header's layout. Raise `UnsupportedValue` unless exactly one declared class matches."""
@@ -383,7 +377,9 @@ class Classes:
         if header.is_factory and not header.module and header.name in self._factories:
             return Layout(_Factory(self._factories[header.name]), ())
         # A new class may have the fields of an old one, as `Cancelled(job)` has those of `Done(job)`.
-        is_known = header.module == "." or header.name in map(_name_of, self.declared)
+        is_known = header.module == "." or bool(self._named(header.name))
+        if not is_known and header.name == "TzInfo" and not header.fields:
+            return Layout(PARSED_ZONE, ())
         if self.across_versions and not is_known:
             unknown = _Factory(None) if header.is_factory else _Undeclared(header.name)
             return Layout(unknown, header.names, header.has_identity)
@@ -396,15 +392,35 @@ class Classes:
             return Layout(shape, names, header.has_identity)
         added = tuple(each for each in fields_of(shape.cls) if each.name not in header.fields)
         removed = tuple(name for name in header.fields if name not in _field_names(shape.cls))
-        return Layout(shape, names, header.has_identity, added, removed)
+        unset = tuple(
+            each
+            for each in fields_of(shape.cls)
+            if each.name in {*header.fields} - {*names}
+            and not is_left_to_class(shape.cls, each.name)
+        )
+        kept = tuple(name for name in names if name not in removed)
+        layout = Layout(
+            shape, names, header.has_identity, added, removed, unset, is_foreign(shape, kept)
+        )
+        return layout._replace(private=private_fields_of(shape.cls))
+
+    def _named(self, name: str) -> list[Any]:
+        """Return the declared classes with a name. Only a generic model has its arguments in that."""
+        exact = [cls for cls in self.declared if name_of(cls) == name]
+        return exact or [cls for cls in self.declared if name_of(cls) == name.partition("[")[0]]
 
     def find(self, header: Header) -> Any:
         """Return the declared class that a header stands for. It raises as `layout` does."""
+        for cls, former in self.former_names.items():
+            if former == (header.name, header.module):
+                return cls
         wanted = set(header.fields)
-        named = [cls for cls in self.declared if _name_of(cls) == header.name]
+        named = self._named(header.name)
         found = named or [cls for cls in self.declared if wanted and wanted <= {*_field_names(cls)}]
         if len(found) > 1:
             found = [cls for cls in found if _module_of(cls) == header.module] or found
+        if len(found) > 1:
+            found = [cls for cls in found if wanted <= {*_field_names(cls)}]
         if len(found) > 1:
             found = [cls for cls in found if wanted == {*_field_names(cls, since=1)}]
         if len(found) != 1:
@@ -423,7 +439,8 @@ def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:
     return value
 
 
-def _name_of(cls: Any) -> str:
+def name_of(cls: Any) -> str:
+    """Return the name under which a declared class is saved."""
     return str(vars(cls).get("__tag__", cls.__name__))
 
 

@@ -60,6 +60,8 @@ Split = tuple[Names, Sequence[Any]]
 #: The flag of a class that is written in C.
 _IMMUTABLE_TYPE: Final = 1 << 8
 FIELDS_SET: Final = "__pydantic_fields_set__"
+EXTRA: Final = "__pydantic_extra__"
+PRIVATE: Final = "__pydantic_private__"
 #: The name of the one part of a path, an address or a URL. That of a secret is `SECRET`.
 TEXT: Final = "@text"
 #: Attributes that a library derives from the class or the fields.
@@ -113,6 +115,14 @@ class Shape:
         """Replace the parts of a value that can change, or raise `UnsupportedValue`."""
         value.clear()
         self.build(value, names, parts)
+
+    def holds(self, name: str) -> bool:
+        """Return True if a record has room for a part with this name."""
+        return True
+
+    def ordered(self, names: Names) -> Names:
+        """Return the names that `split` gives for a value that was built with these."""
+        return names
 
     def hashed(self, parts: Sequence[Any]) -> int:
         """Return how many of the first parts are keys."""
@@ -203,9 +213,24 @@ class _NamedTuple(Shape):
         _require_no_attributes(value)
         return self.cls._fields, tuple(value)
 
+    def holds(self, name: str) -> bool:
+        return name in self.cls._fields
+
+    def ordered(self, names: Names) -> Names:
+        return tuple(self.cls._fields)
+
+    def new(self) -> Any:
+        return None
+
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
         fields = dict(zip(names, parts, strict=True))
-        return tuple.__new__(self.cls, [fields[name] for name in self.cls._fields])
+        try:
+            return tuple.__new__(self.cls, [fields[name] for name in self.cls._fields])
+        except KeyError as error:
+            raise UnsupportedValue(
+                f"a {self.cls.__name__} was saved without its field {error}, which a named tuple "
+                "needs; give that field a default"
+            ) from None
 
 
 class _Set(Shape):
@@ -327,6 +352,13 @@ class _Object(Shape):
             return None
         return [*map(dict, map(zip, repeat(self._slots), zip(*columns, strict=True)))] or None
 
+    def holds(self, name: str) -> bool:
+        return self._has_dict or name in self._slots
+
+    def ordered(self, names: Names) -> Names:
+        in_dict = (name for name in names if name not in self._slots and name not in self._derived)
+        return (*in_dict, *(name for name in self._slots if name in names))
+
     def new(self) -> Any:
         value = object.__new__(self.cls)
         if self._caches_hash:
@@ -384,7 +416,7 @@ class _Model(_Object):
         # The class may have gained private attributes since the value was saved.
         for name, private in self.cls.__private_attributes__.items():
             if (values := model.__pydantic_private__) is None:
-                object.__setattr__(model, "__pydantic_private__", values := dict[str, Any]())
+                object.__setattr__(model, PRIVATE, values := dict[str, Any]())
             if name in values:
                 continue
             if private.default_factory is not None:
@@ -470,6 +502,10 @@ def _split_zone(zone: ZoneInfo) -> tuple[str]:
     return (zone.key,)
 
 
+def _fixed_zone(seconds: int) -> timezone:
+    return timezone(timedelta(seconds=seconds))
+
+
 def _reduced(value: Any) -> Any:
     return value.__reduce__()[1]
 
@@ -492,6 +528,8 @@ _STANDARD: Final = (
 )
 #: The shapes that need no declaration, by the names under which snapshots hold them.
 STANDARD: Final = {shape.cls.__name__: shape for shape in _STANDARD}
+#: Reads a zone of Pydantic's in code that has no model.
+PARSED_ZONE: Final = _Scalar(timezone, _reduced, _fixed_zone)
 _BY_CLASS: Final[dict[type, Shape]] = {shape.cls: shape for shape in _STANDARD}
 
 

@@ -15,8 +15,8 @@ step handles more than a few thousand tokens, so a thread that runs them never s
 
 Equal values give equal tokens in every process, because the items of a set are sorted.
 
-A field that is marked with `Since` is left out while it has its default, so that older code can read
-the stream. The reader gives a field that the writer did not mention its default.
+`Classes` says which fields are left out while they have their default, so that older code can read the
+stream. The reader gives a field that the writer did not mention its default.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
 from itertools import zip_longest
@@ -36,11 +37,15 @@ from msgspec.msgpack import Ext
 from mosaik.errors import CodecError
 from mosaik.machines.values.classes import ANY_VALUE, Classes, Layout, has_identity
 from mosaik.machines.values.copying import copy_value
+from mosaik.machines.values.forms import class_defaults, convert, in_field_order
+from mosaik.machines.values.object_state import states_within
 from mosaik.machines.values.shapes import (
     ATOMS,
     FIELDS_SET,
+    PRIVATE,
     Names,
     Shape,
+    Split,
     UnsupportedValue,
     shape_of,
 )
@@ -70,11 +75,15 @@ class _Frame(NamedTuple):
 
 
 class _Description(NamedTuple):
-    """What the writer needs to know of a class. `later` has the defaults of its `Since` fields."""
+    """What the writer needs to know of a class.
+
+    `later` has the defaults of its `Since` fields, and `inherited` its `class_defaults`.
+    """
 
     shape: Shape
     later: dict[str, Any]
     has_identity: bool
+    inherited: dict[str, Any]
 
 
 def _extend(token: Any) -> Any:
@@ -123,17 +132,33 @@ def _describe(cls: Any) -> _Description:
     except NameError:  # Such a class cannot be declared, which its header reports.
         fields = ()
     later = {each.name: each.fixed_default() for each in fields if each.since > 1}
-    return _Description(shape, later, has_identity(shape.cls))
+    return _Description(
+        shape, later, has_identity(shape.cls), class_defaults(cls) if fields else {}
+    )
 
 
 def _steps(stack: list[_Frame]) -> str:
     return "".join(shape.step(names, parts, at - 1) for shape, names, parts, at, _ in stack[1:30])
 
 
-def flat_shape(cls: Any) -> Shape | None:
-    """Return a class's shape if a `Writer` writes a value of atoms as just its header and its parts."""
-    shape, later, _ = _describe(cls)
-    return None if later or shape.is_unordered or issubclass(cls, defaultdict) else shape
+def flat_shape(classes: Classes, cls: Any) -> Shape | None:
+    """Return a class's shape if a `Writer` writes a value of atoms as just its header and its parts.
+
+    That holds only for a value whose parts have the names in a header that the writer has produced.
+    """
+    shape, later, _, _ = _describe(cls)
+    omits = (later and classes.omits_since) or cls in classes.omitted
+    return None if omits or shape.is_unordered or issubclass(cls, defaultdict) else shape
+
+
+def unset_defaults(classes: Classes, layout: Layout) -> dict[str, Any]:
+    """Return the values of those `unset` fields that have one. A factory never left a field unset."""
+    defaults: dict[str, Any] = {}
+    for field in layout.unset:
+        with suppress(TypeError):
+            plain = field._replace(factory=msgspec.NODEFAULT)
+            defaults[field.name] = classes.default_of(layout.shape.cls, plain)
+    return defaults
 
 
 class Writer:
@@ -141,6 +166,7 @@ class Writer:
 
     Without `omits`, it writes every `Since` field. `name_header` returns what the stream holds for a
     header. `headers` has the number of each header, and `numbers` that of each object with identity, by `id`.
+    `constants` has the objects that were taken from a class, and so belong to no value.
     """
 
     def __init__(
@@ -150,6 +176,7 @@ class Writer:
         self._name_header = name_header
         self.headers: Final[dict[bytes, int]] = {}
         self.numbers: Final[dict[int, int]] = {}
+        self.constants: Final[dict[int, Any]] = {}
         self._count = 0
         self._omits = omits
 
@@ -199,7 +226,7 @@ class Writer:
 
     def _start(self, value: Any, tokens: list[Any], is_fixed: bool) -> _Frame | None:
         """Append the token that starts a value. Return the frame for its parts, if any remain."""
-        shape, later, is_numbered = _describe(value.__class__)
+        shape, later, is_numbered, inherited = _describe(value.__class__)
         if shape.is_mutable and is_fixed:
             raise UnsupportedValue(
                 f"a {shape.cls.__name__} is mutable, but is in a key or a set; store an immutable value"
@@ -214,6 +241,10 @@ class Writer:
             self._count += 1
         names, parts = shape.split(value)
         omitted: Names = ()
+        if not self._classes.omits_since:
+            later = {}
+            if inherited and not inherited.keys() <= {*names}:
+                names, parts = self._completed(shape, names, parts, inherited)
         if shape.cls in self._classes.omitted:
             later = later | self._classes.omitted[shape.cls]
         if later and self._omits:
@@ -233,6 +264,17 @@ class Writer:
             tokens += parts
             return None
         return _Frame(shape, names, parts, 0, len(parts) if is_fixed else shape.hashed(parts))
+
+    def _completed(
+        self, shape: Shape, names: Names, parts: Sequence[Any], inherited: dict[str, Any]
+    ) -> Split:
+        """Add the fields that an instance leaves to its class, whose defaults a release may change."""
+        lacking = {name: each for name, each in inherited.items() if name not in names}
+        for each in lacking.values():
+            list(states_within(each, self.constants, None))
+        given = dict(zip(names, parts, strict=True)) | lacking
+        names = shape.ordered(in_field_order(shape, given)[0])
+        return names, [given[name] for name in names]
 
     def _number(self, header: bytes) -> bytes | int:
         """Return a header's number, or the header itself the first time."""
@@ -294,6 +336,8 @@ class Reader:
         self._classes = classes
         self.layouts: list[Layout] = []
         self._objects: list[Any] = []
+        #: The number and the class of each object that has started, and cannot exist before its parts.
+        self._unbuilt: dict[int, Any] = {}
 
     def read(self, tokens: Iterator[Any]) -> Any:
         """Read one value, and take only its tokens from the iterator."""
@@ -305,7 +349,7 @@ class Reader:
                 if type(token) in ATOMS:
                     parts.append(token)
                 elif len(token) == 1:
-                    parts.append(self._objects[token[0]])
+                    parts.append(self._object(token[0]))
                 else:
                     stack.append((layout, empty, parts, count))
                     layout, empty = self._start(token[1])
@@ -320,6 +364,14 @@ class Reader:
             raise CodecError(str(error)) from error
         raise CodecError("it is incomplete")
 
+    def _object(self, number: int) -> Any:
+        if number in self._unbuilt:
+            raise UnsupportedValue(
+                f"a {self._unbuilt[number].__name__} was saved with a reference to itself, which a "
+                "named tuple cannot have; use another kind of class"
+            )
+        return self._objects[number]
+
     def _start(self, header: bytes | int) -> tuple[Layout, Any]:
         if isinstance(header, bytes):
             self.layouts.append(layout := self._layout_of(header))
@@ -332,23 +384,45 @@ class Reader:
             layout = self.layouts[header]
         empty = layout.shape.new() if layout.has_identity or layout.shape.is_mutable else None
         if layout.has_identity:
+            if empty is None:
+                self._unbuilt[len(self._objects)] = layout.shape.cls
             self._objects.append(empty)
         return layout, empty
 
-    def _build(self, layout: Layout, empty: Any, parts: list[Any]) -> Any:
-        shape, names, _, added, removed = layout
-        if added or removed:
-            given = dict(zip(names, parts, strict=True))
-            given |= {each.name: copy_value(each.fixed_default()) for each in added}
-            order = dict.fromkeys([*(each.name for each in fields_of(shape.cls)), *names])
-            names = tuple(name for name in order if name in given and name not in removed)
-            parts = [given[name] for name in names]
+    def _build(self, layout: Layout, empty: Any, saved: list[Any]) -> Any:
+        shape = layout.shape
+        names, parts = (layout.names, saved) if layout.is_direct else self._adapted(layout, saved)
+        if layout.private:
+            names, parts = self._with_private(layout, dict(zip(names, parts, strict=True)))
         try:
             value = shape.build(empty, names, parts)
         except (KeyError, ValueError):
             if not (self._classes.across_versions and issubclass(shape.cls, Enum)):
                 raise
             return Unknown(shape.cls.__name__, names[0] if parts[0] is None else parts[0])
-        if layout.has_identity and empty is None:  # It is registered, and so holds no other object.
-            self._objects[-1] = value
+        if layout.has_identity and empty is None:
+            self._objects[self._unbuilt.popitem()[0]] = value
         return value
+
+    def _with_private(self, layout: Layout, given: dict[str, Any]) -> Split:
+        """Add the private attributes that a model has gained since it was saved."""
+        for field in layout.private:
+            if field.name not in (private := given.get(PRIVATE) or {}):
+                with suppress(TypeError, CodecError):  # The shape then asks the class.
+                    default = self._classes.default_of(layout.shape.cls, field)
+                    given[PRIVATE] = {**private, field.name: copy_value(default)}
+        return tuple(given), [*given.values()]
+
+    def _adapted(self, layout: Layout, parts: list[Any]) -> Split:
+        """Return a record's parts as its class has them now."""
+        shape, classes = layout.shape, self._classes
+        saved = zip(layout.names, parts, strict=True)
+        given = {name: part for name, part in saved if name not in layout.removed}
+        if layout.is_foreign:
+            given = convert(shape, given, may_drop=classes.across_versions)
+        defaults = unset_defaults(classes, layout)
+        # An attribute that has become a field keeps its value.
+        added = (each for each in layout.added if each.name not in given)
+        defaults |= {each.name: classes.default_of(shape.cls, each) for each in added}
+        given |= {name: copy_value(each) for name, each in defaults.items()}
+        return in_field_order(shape, given)

@@ -26,8 +26,9 @@ from mosaik.primitives.encoding.annotations import (
 from mosaik.primitives.encoding.codec import Codec, split_encoded
 from mosaik.primitives.encoding.conversion import enum_values
 from mosaik.primitives.encoding.records import build_model, build_object, is_model, is_record
-from mosaik.primitives.encoding.type_info import Record, is_positional, type_info
+from mosaik.primitives.encoding.type_info import Record, cached_by_type, is_positional, type_info
 from mosaik.primitives.encoding.wire_type import allows_extra, extended, extra_type
+from mosaik.primitives.ids import Digest
 
 
 @dataclass(frozen=True)
@@ -59,6 +60,15 @@ def _part_types(of: Any, names: Sequence[Any], count: int) -> list[Any]:
         return [arguments[0]] * (count // 2) + [(*arguments, Any)[1]] * (count - count // 2)
     is_fixed = cls is tuple and ... not in arguments
     return [*arguments, *[Any] * count][:count] if is_fixed else [arguments[0]] * count
+
+
+@cached_by_type
+def literals_digest(of: Any) -> bytes:
+    """Return a hash of the literals within a type. A reader with the same one needs no `mark_literals`."""
+    found = [
+        (path, get_args(it)) for path, it in annotations_within(of) if get_origin(it) is Literal
+    ]
+    return bytes(Digest.hash(repr(found).encode()))
 
 
 def mark_literals(value: Any, of: Any, done: dict[int, Any]) -> Any:

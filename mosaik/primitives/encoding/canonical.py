@@ -8,7 +8,7 @@ import copy
 import struct
 from collections.abc import Callable
 from dataclasses import fields, is_dataclass
-from typing import Any, Final
+from typing import Any, Final, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -41,6 +41,23 @@ def may_hold_set(of: Any) -> bool:
         or (isinstance(part, inspect.CustomType) and not issubclass(part.cls, bytes))
         for part in walk(type_info(of))
     )
+
+
+def may_lack_fields(of: Any) -> bool:
+    """Return True if msgspec may leave out a field that has `init=False`, because only the class has it."""
+    classes = (part.cls for part in walk(type_info(of)) if isinstance(part, inspect.DataclassType))
+    declared = (each for cls in classes for each in fields(get_origin(cls) or cls))
+    return any(not each.init for each in declared)
+
+
+def with_all_fields(value: Any) -> Any:
+    """Return a copy of a dataclass instance that takes no field from its class, or any other value."""
+    if not is_dataclass(value):
+        return value
+    result = copy.copy(value)
+    for name in _fields(value):
+        object.__setattr__(result, name, getattr(value, name))
+    return result
 
 
 def encode_canonical(

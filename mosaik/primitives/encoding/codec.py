@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import cycle
 from operator import eq
 from typing import Any, Final, Generic, NamedTuple, TypeVar
@@ -21,7 +21,13 @@ from msgspec import Raw, inspect
 
 from mosaik.errors import CodecError, FrameTooLarge
 from mosaik.primitives.encoding.annotations import check_since, class_in
-from mosaik.primitives.encoding.canonical import container_header, encode_canonical, has_fixed_order
+from mosaik.primitives.encoding.canonical import (
+    container_header,
+    encode_canonical,
+    has_fixed_order,
+    may_lack_fields,
+    with_all_fields,
+)
 from mosaik.primitives.encoding.clocks import find_note, is_changed_by_msgspec
 from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.primitives.encoding.records import is_model, is_record
@@ -67,6 +73,10 @@ def _drops_fields(part: inspect.Type) -> bool:
     return isinstance(part, inspect.DataclassType | inspect.TypedDictType)
 
 
+class UnknownField(ValueError):
+    """An encoded value has a field that its type lacks."""
+
+
 class UnknownFields:
     """The search for unknown fields in the values of one type.
 
@@ -92,7 +102,7 @@ class UnknownFields:
         return self._fields[id(part)]
 
     def check(self, encoded: bytes) -> None:
-        """Raise `ValueError` if a value that msgspec has decoded without error has an unknown field."""
+        """Raise `UnknownField` if a value that msgspec has decoded without error has an unknown field."""
         self._check(self._root, encoded, "$")
 
     def _check(self, part: inspect.Type, encoded: Any, path: str) -> None:
@@ -122,7 +132,9 @@ class UnknownFields:
             if (value := values.pop(field.encode_name, None)) is not None:
                 self._check(field.type, value, f"{path}.{field.encode_name}")
         for name in values:
-            raise ValueError(f"{part.cls.__name__} has no field {reprlib.repr(name)} - at `{path}`")
+            raise UnknownField(
+                f"{part.cls.__name__} has no field {reprlib.repr(name)} - at `{path}`"
+            )
 
     def _positional(self, part: Record, items: list[Raw], path: str) -> None:
         if isinstance(part, inspect.StructType) and part.tag is not None:
@@ -131,7 +143,7 @@ class UnknownFields:
             items = items[1:]
         fields = self._known(part)
         if len(items) > len(fields):
-            raise ValueError(
+            raise UnknownField(
                 f"{part.cls.__name__} has no field at position {len(fields)} - at `{path}`"
             )
         for field, item in zip(fields, items, strict=False):
@@ -428,11 +440,14 @@ class Codec(Generic[T]):
 
         The order of a set depends on the hash seed, and that of a dict on insertion. Both are
         sorted by their encoded items. ``keep_unset`` records which fields of a model are unset,
-        although equality ignores that. ``keep_zones`` records that too, and the zones of times.
+        although equality ignores that. ``keep_zones`` records that too, the zones of times, and
+        the fields that an instance leaves to its class, whose defaults may be edited.
         """
         convert = self._without_zones if keep_unset else self._to_canonical
         if (convert := self._to_wire if keep_zones else convert) is not None:
             value = convert(value)
+        if keep_zones and self._may_lack_fields:
+            return encode_canonical(value, self._encoder.encode, with_all_fields)
         if self._ordered is None:
             self._ordered = has_fixed_order(self.of)
         if self._ordered:
@@ -441,6 +456,10 @@ class Codec(Generic[T]):
             with suppress(TypeError):
                 return self._sorting.encode(value)
         return encode_canonical(value, self._encoder.encode)
+
+    @cached_property
+    def _may_lack_fields(self) -> bool:
+        return may_lack_fields(self.of)
 
     def encode_all(self, values: Iterable[T]) -> list[bytes]:
         """Encode many values, much faster than `encode`. An error does not say which value failed."""

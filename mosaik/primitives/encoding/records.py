@@ -38,6 +38,9 @@ DICTS: Final[tuple[Any, ...]] = (dict, *FROZEN_DICTS)
 class Since:
     """Marks a field, an argument or a member of a union with the machine version that added it.
 
+    A plain `StateMachine` needs it for every addition. A `Machine` does not. The default of an argument with
+    this mark, or of a field within one, cannot change until the mark is dropped.
+
     A field is written as `note: Annotated[str, Since(2)] = ""` and must have a default. It is left
     out of the encoding while it equals that default, so code that predates it can decode the value.
     A member of a union is written as `Reserve | Annotated[Release, Since(2)]`, and one of a `Literal` as
@@ -259,6 +262,18 @@ def _model_fields(cls: Any) -> Iterator[RecordField]:
                 yield RecordField(name, annotation, info.default)
             else:
                 yield RecordField(name, annotation, factory=factory)
+
+
+@lru_cache(maxsize=1024)
+def private_fields_of(cls: Any) -> tuple[RecordField, ...]:
+    """Return those private attributes of a model that have a default. Other classes have none."""
+    fields: list[RecordField] = []
+    for name, private in cls.__private_attributes__.items() if is_model(cls) else ():
+        if private.default_factory is not None:
+            fields.append(RecordField(name, Any, factory=private.default_factory))
+        elif private.default is not sys.modules["pydantic_core"].PydanticUndefined:
+            fields.append(RecordField(name, Any, private.default))
+    return tuple(fields)
 
 
 def build_model(

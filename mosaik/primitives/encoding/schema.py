@@ -62,6 +62,13 @@ def describe_shape(of: Any) -> str:
     return json.dumps(_schemas(of)(sys.maxsize))
 
 
+def described_fields(of: Any, version: int) -> dict[str, tuple[Any, str]]:
+    """Return the class and the name of each field in `describe_schema`, by its path."""
+    describer = _Describer(_Marks(of), version)
+    list(describer.describe(type_info(of), ""))
+    return describer.fields
+
+
 @cached_by_type
 def _schemas(of: Any) -> Callable[[int], list[tuple[str, str]]]:
     Codec[Any](of)
@@ -145,6 +152,7 @@ class _Describer:
         #: The paths of the records that enclose the current part, and of those that contain themselves.
         self._paths: dict[int, str] = {}
         self._recursive: set[int] = set()
+        self.fields: Final[dict[str, tuple[Any, str]]] = {}
 
     def describe(self, part: inspect.Type, path: str, note: str = "") -> Iterator[tuple[str, str]]:
         shapes: list[str] = []
@@ -192,6 +200,7 @@ class _Describer:
             elif _may_be_absent(part, field):
                 note += ", optional"
             if field.name != UNSET_FIELDS:
+                self.fields[_join(path, field.encode_name)] = class_of(part), field.name
                 yield from self.describe(field.type, _join(path, field.encode_name), note)
         # Repeating records that contain each other would take exponential time.
         if id(part) not in self._recursive:

@@ -123,7 +123,7 @@ async def test_administration_commands_print_tables_and_json(shell: Shell) -> No
         "bytes": Path("a.backup").stat().st_size,
     }
     assert "exists already" in await shell.run(f"backup a.backup --member {peer.short}", 1)
-    assert await shell.json("upgrade") == {"machine_version": 2}
+    assert await shell.json("upgrade") == {"machine_version": 2, "recorded": []}
     assert (await shell.json("reconfigure query_timeout=2.5 max_voters=3"))["max_voters"] == 3
     assert shell.group.settings.query_timeout == 2.5
 

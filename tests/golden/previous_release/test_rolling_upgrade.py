@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 import tarfile
 import tomllib
 from contextlib import chdir, suppress
@@ -15,12 +16,14 @@ import pytest
 from bench.commits import install
 from bench.processes import NotRun
 from bench.report import ROOT
-from mosaik import Client, CommandFailed, IdempotencyConflict
+from mosaik import Client, CommandFailed, ConsensusConfig, GroupKey, IdempotencyConflict, Network
 from mosaik.testing import ProcessEnded, assert_replicas_agree
 from tests.golden.previous_release.client import TIMEOUT, connect
 from tests.golden.previous_release.deployment import Deployment, Release, log_of
 from tests.golden.previous_release.machines import Currency, Ledger, Payment
+from tests.groups.upgrades.shop import EDITS, SOURCE
 from tests.platforms import needs_posix
+from tests.primitives.calls.support import IMPORTS, release
 from tests.waiting import until
 
 #: Release 0.10.0. `.ci/run` names the commit too.
@@ -156,3 +159,62 @@ async def test_failure_uses_up_its_key_only_while_an_old_member_may_apply_it(
         await deployment.lead(third)
         assert not await is_used_up_by_failure(client, "newer")
         await assert_replicas_agree(deployment.cluster)
+
+
+#: A node of the previous release stores a key. Then a client calls the node that has replaced it.
+OLD_PROCESS = """
+import asyncio, sys
+from mosaik import Client, ConsensusConfig, GroupKey, Network, Unknown
+from mosaik.errors import CodecError
+
+async def main(directory, address=None):
+    key = GroupKey.from_file(f"{directory}/group.key")
+    if address is None:
+        async with Network("shop", data_dir=f"{directory}/data") as network:
+            builder = network.groups().with_key(key).with_state_machine(Shop()).with_log_storage("sqlite")
+            async with builder.with_consensus_config(ConsensusConfig(bootstrap_expect=1)).join() as group:
+                await group.when().online()
+                await group.execute(put("first"), idempotency_key="first")
+        return
+    async with Client("shop", bootstrap=[address], key=key, machine=Shop(), timeout=60) as client:
+        for name in ("first", "second", "third"):
+            assert (await client.execute(put(name), idempotency_key=name)).result == name
+        (removed,) = await asyncio.gather(client.execute(Shop.clear()), return_exceptions=True)
+        assert isinstance(removed, CodecError) and "update the caller" in str(removed), removed
+        assert await client.query(Shop.speed()) == Unknown("", "fast")
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+async def test_client_and_keys_of_the_previous_release_outlast_unmarked_changes(
+    tmp_path: Path, old: Release
+) -> None:
+    async def run_old(*arguments: str) -> None:
+        script = IMPORTS + SOURCE + OLD_PROCESS
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", script, str(tmp_path), *arguments, cwd=old.source
+        )
+        assert await process.wait() == 0
+
+    key, code = GroupKey.generate(), release(SOURCE, *EDITS)
+    key.write_file(tmp_path / "group.key")
+    await run_old()
+    async with Network("shop", data_dir=tmp_path / "data") as network:
+        builder = (
+            network.groups()
+            .with_key(key)
+            .with_state_machine(code.Shop())
+            .with_log_storage("sqlite")
+        )
+        async with builder.with_consensus_config(
+            ConsensusConfig(bootstrap_expect=1)
+        ).join() as group:
+            await group.when().online()
+            await group.execute(code.put("second"), idempotency_key="second")
+            await run_old(network.addresses[0])
+            for name in ("first", "third"):
+                await group.execute(code.put(name), idempotency_key=name)
+            await group.execute(code.put("fourth", urgent=True))
+            calls = await group.query(code.Shop.everything())
+    assert calls == ["first", "second", "third", "fourth!"]

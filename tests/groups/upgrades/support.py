@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -12,12 +13,24 @@ import pytest
 
 from mosaik import Digest, Group, Since, SnapshotPolicy
 from mosaik.errors import GroupTerminated
+from mosaik.groups.bonds import handshake
+from mosaik.groups.bonds.versions import VersionRange
+from mosaik.groups.runtime.machine.versions import protocol
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.fakes import KEY, FakeNode, World, fast
 
 AnyGroup = Group[Any, Any, Any]
 AnyMachine = StateMachine[Any, Any, Any]
+
+
+@contextmanager
+def previous_release() -> Generator[None]:
+    """Let the nodes that start meanwhile speak only the protocol of 0.10."""
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (handshake, protocol):
+            patch.setattr(module, "SUPPORTED", VersionRange(5, 5))
+        yield
 
 
 class Add(msgspec.Struct, tag="add"):

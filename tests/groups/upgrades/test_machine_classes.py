@@ -9,8 +9,7 @@ import pydantic
 import pytest
 
 from mosaik import Machine, Since, command
-from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
-from mosaik.testing import MachineHarness
+from mosaik.errors import VersionNotInForce
 from tests.groups.upgrades.support import Nodes
 
 
@@ -83,20 +82,11 @@ async def test_new_argument_that_only_decodes_to_its_default_is_refused(nodes: N
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
-async def test_changed_default_of_an_attribute_stops_the_node(
+async def test_changed_default_of_an_attribute_keeps_its_value(
     nodes: Nodes, has_snapshot: bool
 ) -> None:
     (node,) = await nodes.form(Shop())
     await node.group.execute(Shop.order(1))
     if has_snapshot:
         await node.group.snapshot()
-    await node.group.close()
-    error = await node.failure(Repriced())
-    assert isinstance(error, GroupMismatch)
-    assert "default of Repriced.price" in str(error)
-    assert (await (await node.restart(ShopV2())).execute(ShopV2.order(1))).result == 10
-
-
-def test_harness_refuses_a_changed_default() -> None:
-    with pytest.raises(ConfigError, match=r"default of Repriced\.price"):
-        MachineHarness(Shop).restart(Repriced)
+    assert (await (await node.restart(Repriced())).execute(Repriced.order(1))).result == 10

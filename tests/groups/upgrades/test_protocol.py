@@ -2,30 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 
 import pytest
 
 from mosaik.groups import Observer
-from mosaik.groups.bonds import handshake
-from mosaik.groups.bonds.versions import PROTOCOL_0_11, VersionRange
-from mosaik.groups.runtime.machine.versions import protocol
+from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.primitives.machine_record import MachineRecord, protocol_of, with_protocol
-from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes
+from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes, previous_release
 from tests.planting import Change, edits
 from tests.waiting import until
-
-
-@contextmanager
-def previous_release() -> Generator[None]:
-    """Let the nodes that start meanwhile speak only the protocol of 0.10."""
-    with pytest.MonkeyPatch.context() as patch:
-        for module in (handshake, protocol):
-            patch.setattr(module, "SUPPORTED", VersionRange(5, 5))
-        yield
 
 
 def is_allowed(node: Node) -> bool:
@@ -110,7 +98,7 @@ async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_memb
     [
         (
             test_protocol_waits_for_old_observer_and_for_member_without_bond,
-            edits(Activation.poll, "len(bonded) < len(members)", "False"),
+            edits(Activation._due_record, "len(bonded) < len(members)", "False"),
         ),
         (
             test_protocol_waits_for_old_observer_and_for_member_without_bond,

@@ -17,7 +17,13 @@ import pydantic
 import pytest
 
 from mosaik import Machine, Rejected, Retired, Since, Table, command, query
-from mosaik.errors import CodecError, CommandFailed, ConfigError, GroupMismatch, Offline
+from mosaik.errors import (
+    CodecError,
+    CommandFailed,
+    ConfigError,
+    GroupMismatch,
+    VersionNotInForce,
+)
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.testing import MachineHarness
 from tests.client.member import member
@@ -122,7 +128,7 @@ async def test_members_with_and_without_retired_code_restart_together(nodes: Nod
     await asyncio.gather(one.start(MARKED()).when().online(), other.start(CLEAN()).when().online())
     if (await nodes.by_role())[0] is one:
         await one.group.transfer_leadership(other.peer)
-    with pytest.raises(Offline, match=r"send_fax.*retired"):
+    with pytest.raises(VersionNotInForce, match=r"send_fax.*retired"):
         await one.group.execute(MARKED.send_fax())
     assert (await one.group.execute(MARKED.place("1"))).result == 1
 
@@ -150,7 +156,7 @@ async def test_code_that_is_deleted_too_early_is_refused(
     assert (await (await node.restart(OLD())).execute(OLD.place("1"))).result == 2
 
 
-@pytest.mark.parametrize(("code", "error"), [(MARKED, Rejected), (CLEAN, CodecError)])
+@pytest.mark.parametrize(("code", "error"), [(MARKED, Rejected), (CLEAN, VersionNotInForce)])
 async def test_old_client_loses_only_the_retired_command(code: Any, error: Any) -> None:
     async with member(code()) as node, node.client(OLD()) as client:
         calls = [client.execute(it) for it in (OLD.place("1"), OLD.send_fax(), OLD.place("2"))]

@@ -70,7 +70,7 @@ async def test_generic_machine_serves_a_client() -> None:
 def test_generic_machine_refuses_other_and_unsupported_types() -> None:
     cache = MachineHarness(Cache[str, int])
     assert assert_type(cache.execute(Cache[str, int].put("a", value=2)), int) == 2
-    with pytest.raises(ConfigError, match=r"put\.value"):
+    with pytest.raises(ConfigError, match=r"put\(value\)"):
         cache.restart(Cache[str, str])
     with pytest.raises(ConfigError, match="Fraction"):
         Cache[str, Fraction]()

@@ -371,8 +371,7 @@ BAD_BODIES: Final = {
     "@command(since=3)\ndef f(self) -> None: ...": r"Bad\.f has since=3.*version is 2",
     "@command\ndef f(self, x: Annotated[int, Since(2)]) -> None: ...": r"Bad\.f.*no default",
     "@command(since=2)\ndef f(self, x: Annotated[int, Since(3)] = 0) -> None: ...": r"Bad\.f\.x.*above",
-    "@command\ndef f(self) -> None: ...": r"Bad\.f is .* in version 1 it is missing.*since=2",
-    "@command\ndef add(self, seat: str, extra: str, n: int = 1) -> int: ...": r"Bad\.add\.n.*Since\(2\)",
+    "@command\ndef add(self, seat: str, extra: str, n: int) -> int: ...": r"Bad\.add\(n\).*default",
     "@command\ndef reset(self) -> None: ...": r"Bad\.reset would hide",
     "def reserve(self): ...": r"Bad\.reserve overrides.*decorator",
     "version: int = 0": r"Bad\.version would hide",
@@ -390,6 +389,21 @@ def test_invalid_declaration_fails_when_the_class_is_defined(body: str) -> None:
     source = "class Bad(Seats, version=2):\n    " + body.replace("\n", "\n    ")
     with pytest.raises(ConfigError, match=BAD_BODIES[body]):
         exec(source, {**globals(), "Fraction": Fraction})
+
+
+def test_later_version_adds_commands_and_arguments_without_marks() -> None:
+    class Later(Seats, version=2):
+        @command
+        def add(self, seat: str, extra: str, count: int = 1) -> int:
+            return count
+
+        @command
+        def clear(self) -> None: ...
+
+    harness = MachineHarness(Seats)
+    harness.restart(Later)
+    harness.upgrade()
+    assert harness.execute(Later.add("A1", "tea", count=2)) == 2
 
 
 def test_machine_without_a_name_cannot_be_instantiated() -> None:

@@ -350,7 +350,7 @@ def test_new_argument_of_an_everyday_type_needs_its_version() -> None:
     ("one", "other"), [(HttpUrl, str), (UUID | str, date | str), (JsonValue, Any)]
 )
 def test_changed_type_of_an_argument_changes_the_schema(one: Any, other: Any) -> None:
-    with pytest.raises(ConfigError, match=r"put\.value"):
+    with pytest.raises(ConfigError, match=r"put\(value\)"):
         MachineHarness(store_of(one)).restart(store_of(other))
 
 

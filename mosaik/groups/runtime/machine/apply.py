@@ -48,6 +48,7 @@ from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of, protocol_of
 from mosaik.primitives.position import Cursor
+from mosaik.primitives.record_changes import describe_record_changes
 
 log = logging.getLogger("mosaik.groups")
 
@@ -161,7 +162,8 @@ class Applier:
 
     def _adopt(self, record: MachineRecord, index: int) -> None:
         self.mismatch = self.code.require(record, f"in the log at index {index}")
-        self.code.enforce(record)
+        if self.mismatch is None:  # Otherwise its defaults need not be values of this code's types.
+            self.code.enforce(record)
 
     @property
     def last_id(self) -> LogId:
@@ -318,6 +320,9 @@ class Applier:
         if metadata.machine.version > self.version:
             message = "%s: machine version %d is in force from index %d"
             log.info(message, type(self.machine).__name__, metadata.machine.version, entry.index)
+        if record and (changes := describe_record_changes(self.machine_record, record)):
+            message = "%s: the schema at index %d %s"
+            log.info(message, type(self.machine).__name__, entry.index, changes)
         protocol = protocol_of(metadata.machine)
         if protocol > self.protocol and entry.kind is EntryKind.VERSION:
             message = "%s: every member speaks protocol version %d from index %d"

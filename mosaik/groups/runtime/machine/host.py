@@ -89,6 +89,7 @@ class MachineHost:
         self.requests.on_applied(first, term, results)
         self.watchers.on_applied()
         self.revocations.set(len(self.applier.sessions.access.revoked))
+        self.activation.on_applied(first)
         self._publisher.on_applied(first + len(results) - 1, self.applier.version)
         if not self._is_readable and self.applier.is_prepared:
             self._publish_readable()

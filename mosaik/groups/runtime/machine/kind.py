@@ -17,7 +17,7 @@ versions are the same for both kinds, and are not behind this interface.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from mosaik.consensus import Consensus, Submit
@@ -101,6 +101,10 @@ class Schedule(Protocol):
 
     def timers(self) -> Iterable[ListedTimer]:
         """Return the timers in firing order."""
+        ...
+
+    async def find_holders(self, commands: Collection[str]) -> dict[str, str]:
+        """Return the key of one timer for each of these commands that a timer holds."""
         ...
 
     def cancellation(self, key: str) -> object:

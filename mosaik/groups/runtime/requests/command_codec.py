@@ -1,19 +1,22 @@
 """Encoding of a state machine's commands, and their validation before they enter the log."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
+import msgspec
 from blake3 import blake3
 
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge
 from mosaik.machines.protocol.calls import Command, preview
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of
+from mosaik.primitives.calls.adapter import fingerprint_of
+from mosaik.primitives.calls.names import NO_NAME, name_in
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
 from mosaik.primitives.encoding.type_info import bounded_structs, has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import (
-    FINGERPRINT_SIZE,
     KEY_SIZE,
     SESSION_OVERHEAD,
     command_of,
@@ -40,6 +43,7 @@ class CommandCodec:
         limit = self._internals.max_command_bytes or _MAX_COMMAND
         codec: Codec[Any] = Codec(machine.command_type, limit=limit, strict=True)
         self._codec = codec
+        self._limit = limit
         #: True if the command type itself bounds the nesting depth.
         self._is_bounded = has_bounded_depth(machine.command_type)
         #: The classes of commands that bound it, even if others do not.
@@ -74,7 +78,7 @@ class CommandCodec:
         # Times count by their instant, as they do for `==` and in the keys that mosaik 0.10 stored.
         canonical = self._codec.encode_canonical(self._codec.decode(payload), keep_unset=True)
         key_hash = blake3(key.encode(errors="surrogatepass")).digest(KEY_SIZE)
-        return key_hash + blake3(canonical).digest(FINGERPRINT_SIZE)
+        return key_hash + fingerprint_of(canonical)
 
     def _encode_one(self, command: Any) -> bytes:
         try:
@@ -126,21 +130,50 @@ class CommandCodec:
             pass  # The calls below describe the error.
         return list(map(self.check, payloads))
 
+    def check_forwarded(self, payloads: Sequence[bytes]) -> None:
+        """Do `check_all`, but let a well-formed call of a `Machine` pass, since a peer may have other code.
+
+        No replica decodes it, and the leader refuses it without the rest of its batch.
+        """
+        try:
+            self.check_all(payloads)
+        except CodecError:
+            if self._internals.commands is None:
+                raise
+            for payload in payloads:
+                if (command := self._command_in(payload)) is not None and not self._is_call(
+                    command
+                ):
+                    self.check_command(command)
+
+    def _is_call(self, command: bytes) -> bool:
+        try:
+            is_bounded = len(command) <= self._limit and not is_too_deep(command)
+            return is_bounded and name_in(command) != NO_NAME
+        except (msgspec.MsgspecError, ValueError, RecursionError):
+            return False
+
     def check(self, payload: bytes) -> Any:
         """Return the command in a forwarded payload, or None for a valid session entry; else `CodecError`."""
+        command = self._command_in(payload)
+        return None if command is None else self.check_command(command)
+
+    def _command_in(self, payload: bytes) -> bytes | None:
         require_no_effects(payload)
         command = command_of(payload)
-        if command is None:
-            if unwrap(payload)[1]:  # No limit and no permission would apply to these bytes.
-                raise CodecError("a session entry without a command is followed by data")
-            return None
-        return self.check_command(command)
+        # No limit and no permission would apply to these bytes.
+        if command is None and unwrap(payload)[1]:
+            raise CodecError("a session entry without a command is followed by data")
+        return command
 
     def check_command(self, command: bytes) -> Any:
         """Do `check` for a command without any header."""
         try:
             decoded = self._codec.decode(command)
         except CodecError as error:
+            if (read_older := self._internals.read_older) is not None and self._is_call(command):
+                with suppress(CodecError):
+                    return read_older(command)
             reason = self._internals.describe_undecodable(error)
             raise CodecError(f"not a command of {self._machine}: {reason}") from error
         if type(decoded) not in self._bounded and self._is_too_deep(command):

@@ -2,13 +2,16 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import Accepted, Refused
 from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
+from mosaik.machines.protocol.state_machine import StateMachine, internals_of
+from mosaik.primitives.calls.adapter import Adapter
+from mosaik.primitives.machine_record import MachineRecord
 
 #: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
 _COMMANDS_PER_TURN: Final = 512
@@ -35,6 +38,29 @@ class _Arrival(NamedTuple):
     bond: Bond
     forward: Forward
     size: int
+
+
+class LeaderAdapter:
+    """Leaves out of this node's commands the optional parts that the leader's code lacks."""
+
+    def __init__(self, machine: StateMachine[Any, Any, Any]) -> None:
+        self._commands = internals_of(machine).commands
+        self._with_earliest_keys = internals_of(machine).with_earliest_keys
+        self._version = machine.version
+        self._declaration: MachineRecord | None = None
+        self._adapter: Adapter | None = None
+
+    def adapt(self, leader: Bond, payloads: Sequence[bytes]) -> tuple[bytes, ...]:
+        declaration = leader.declaration
+        if self._commands is None or declaration is None:
+            return tuple(payloads)
+        if declaration is not self._declaration:
+            self._declaration = declaration
+            self._adapter = self._commands.adapter(self._version, dict(declaration.schema))
+        if self._adapter is None:
+            return tuple(payloads)
+        # A leader that lacks a command cannot compute the fingerprint with which its key was used.
+        return tuple(map(self._adapter.adapt_payload, self._with_earliest_keys([*payloads])))
 
 
 class ForwardQueue:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import cached_property, reduce
 from itertools import chain
 from typing import Any, ClassVar, Final, NamedTuple
@@ -19,23 +19,26 @@ from mosaik.machines.machine.declarations.annotations import (
     require_supported,
 )
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
-from mosaik.machines.machine.declarations.methods import NAME_FIELD, Method
+from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
 from mosaik.machines.protocol.calls import Command, describe_misuse, preview
 from mosaik.machines.values.classes import (
-    key_bases,
-    kinds_within,
-    numbers_within,
     require_storable_state,
 )
+from mosaik.machines.values.kinds import key_bases, kinds_within, numbers_within
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.table import Table
+from mosaik.primitives.calls.adapter import Calls
+from mosaik.primitives.calls.compare import compare_calls
+from mosaik.primitives.calls.defaults import call_defaults
+from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
 from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
+from mosaik.primitives.schema_change import describe_refusals
 
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 
@@ -128,6 +131,8 @@ class Definition:
         )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
+        self.command_calls: Final = Calls(self._name, "command", self.command_type, self.schema)
+        self.query_calls: Final = Calls(self._name, "query", self.query_type, self.query_schema)
         self.local: Final = frozenset(
             name
             for base in bases
@@ -202,12 +207,10 @@ class Definition:
 
     def schema(self, version: int) -> dict[str, str]:
         """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
-        return {
-            path: shape
-            for each in self.commands.values()
-            if each.method.since <= version < each.method.retired
-            for path, shape in describe_schema(each.call_type, version).items()
-        }
+        return _schema(self.commands.values(), version)
+
+    def query_schema(self, version: int) -> dict[str, str]:
+        return _schema(self.queries.values(), version)
 
     def describe_types(self) -> dict[str, str]:
         """Return the kinds of values in the state, the numbers of enum members, and the `RowSchema`."""
@@ -215,13 +218,13 @@ class Definition:
         state = {name: self.state.attributes[name].of for name in schema.attributes}
         handlers = (*self.commands.values(), *self.queries.values())
         types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
-        parts = [kinds_within(of, name, set()) for name, of in state.items()]
+        parts = [kinds_within(of, name) for name, of in state.items()]
         parts += [key_bases(of, name) for name, of in state.items()]
         kinds: dict[str, set[str]] = {}
         for path, kind in chain(*parts, *map(numbers_within, types)):
             kinds.setdefault(path, set()).add(kind)
         described = {path: " | ".join(sorted(each)) for path, each in sorted(kinds.items())}
-        return schema.describe(self.state.classes) | described
+        return schema.describe() | described
 
     def require_no_later_fields(self) -> None:
         """Raise `ConfigError` if an argument or a retirement is newer than the machine."""
@@ -248,19 +251,16 @@ class Definition:
                     )
 
     def require_extension_of(self, earlier: Definition) -> None:
-        """Raise `ConfigError` if this version changes the commands of an earlier one."""
+        """Raise `ConfigError` unless this version only adds to the commands of an earlier one."""
         if earlier._version >= self._version:
             return
-        old, new = earlier.schema(earlier._version), self.schema(earlier._version)
-        for path in sorted(old.keys() | new.keys()):
-            if old.get(path) != new.get(path):
-                raise ConfigError(
-                    f"{self._name}.{path} is {new.get(path, 'missing')}, but in version "
-                    f"{earlier._version} it is {old.get(path, 'missing')}. Keep the earlier commands "
-                    f"as they are. Mark a new command with since={self._version}, and a new argument "
-                    f"as Annotated[TYPE, Since({self._version})] with a default. For a new member of "
-                    "an enum or a Literal, see mosaik.Since"
-                )
+        version = earlier._version
+        old, new = earlier.schema(version), self.schema(version)
+        defaults = call_defaults(self.command_type, version, new.keys() - old.keys())
+        if refusals := describe_refusals(compare_calls(self._name, old, new, defaults, version)):
+            raise ConfigError(
+                f"{self._name} does not fit the commands of version {version}: {refusals}"
+            )
 
     def _attributes(self, bases: list[type], members: dict[str, Any]) -> dict[str, Attribute]:
         attributes: dict[str, Attribute] = {}
@@ -291,6 +291,15 @@ class Definition:
                     default = default.default
                 attributes[name] = Attribute(where, of, default)
         return attributes
+
+
+def _schema(handlers: Iterable[Handler], version: int) -> dict[str, str]:
+    return {
+        path: shape
+        for each in handlers
+        if each.method.since <= version < each.method.retired
+        for path, shape in describe_schema(each.call_type, version).items()
+    }
 
 
 def _require_state(of: Any, where: str, name: str) -> None:

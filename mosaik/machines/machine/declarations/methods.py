@@ -28,6 +28,7 @@ from mosaik.machines.machine.declarations.annotations import evaluate, require_s
 from mosaik.machines.protocol.calls import Command, Query
 from mosaik.machines.values.classes import require_storable
 from mosaik.machines.values.copying import copy_value
+from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.encoding.annotations import variables_of
 from mosaik.primitives.encoding.records import NEVER, since_of
 from mosaik.primitives.encoding.wire_type import extended
@@ -37,28 +38,16 @@ R = TypeVar("R")
 Build_co = TypeVar("Build_co", covariant=True)
 Run_co = TypeVar("Run_co", covariant=True)
 
-#: The key under which a call holds the method's name. No argument can have this name.
-NAME_FIELD: Final = "@"
 _EMPTY: Final = inspect.Parameter.empty
-
-
-class _Named(msgspec.Struct, gc=False):
-    name: str = msgspec.field(default="@other", name=NAME_FIELD)
-
-
-_decode_name: Final = msgspec.msgpack.Decoder(_Named).decode
 
 
 def describe_undecodable(error: CodecError) -> str:
     """Return why a command could not be decoded, with the remedy if its name is unknown."""
     if str(error).endswith(f"`$.{NAME_FIELD}`"):
-        return f"{error.__cause__}. If that command was retired, update the caller"
+        return (
+            f"{error.__cause__}. If that command was removed, renamed or retired, update the caller"
+        )
     return str(error)
-
-
-def name_in(call: bytes) -> str:
-    """Return the name of an encoded call, which this code need not declare."""
-    return _decode_name(call).name
 
 
 class Method:
@@ -288,8 +277,8 @@ def command(
     Args:
         method: The method, when the decorator is used without arguments.
         name: The command's name in the log. By default it is the method's name. Pass the old name
-            when you rename the method.
-        since: The machine version that introduced the command.
+            when you rename a method that callers or timers still use.
+        since: The machine version that introduced the command. A new command does not need one.
         retired: The first version without the command. Once that is in force, a call raises `Rejected`,
             and the method may be deleted. It cannot come into force while a timer has the command.
     """

@@ -23,7 +23,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.declarations.methods import NAME_FIELD
 from mosaik.machines.machine.rows.store import (
     DEFINE,
     DELETE,
@@ -35,6 +34,7 @@ from mosaik.machines.machine.rows.store import (
     Rows,
 )
 from mosaik.machines.protocol.calls import Command
+from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
 
 #: The limit for all timers. Each counts with its key, its command and `_OVERHEAD` bytes.

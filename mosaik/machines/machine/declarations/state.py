@@ -1,7 +1,7 @@
 """The declared state of a `Machine`: its attributes, their defaults, and which have a row per element.
 
-An attribute that has its default has no rows. A changed default would therefore change the state, which the
-log's version records reveal; see `Internals.state_defaults`.
+An attribute that has its default has no rows. In a group, that is the default which the log records; see
+`Defaults`.
 """
 
 import hashlib
@@ -9,12 +9,18 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping, Set
 from contextlib import suppress
+from copy import copy
 from dataclasses import Field
-from functools import partial
 from typing import Any, Final, get_args
 
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, recorded_schema
+from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
+from mosaik.machines.machine.declarations.row_schema import (
+    RowSchema,
+    marked_parts,
+    name_in_record,
+    recorded_schema,
+)
 from mosaik.machines.machine.declarations.running import is_running
 from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
 from mosaik.machines.values.copying import copy_value
@@ -32,7 +38,7 @@ from mosaik.primitives.encoding.records import (
     retired_of,
     since_of,
 )
-from mosaik.primitives.machine_record import MachineRecord, changed_default
+from mosaik.primitives.machine_record import MachineRecord
 
 _CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)
 #: The name under which an instance has its `Runner`.
@@ -79,13 +85,25 @@ class Attribute:
         self._split: Final = tuple(each for each in classes if each is not None)
         if isinstance(default, Field):
             raise ConfigError(f"{where}: write the default itself, such as = []; it is copied")
-        if problem := _mismatch(of, default):
+        if problem := describe_mismatch(of, default):
             raise ConfigError(f"{where}: the default is not of the declared type: {problem}")
         self._default = copy_value(default)
-        self.default: Final = self.initial()
+        self._converts_default = True
+        self.default = self.initial()
 
     def initial(self) -> Any:
-        return self.stored(copy_value(self._default))
+        default = copy_value(self._default)
+        return self.stored(default) if self._converts_default else default
+
+    def with_default(self, default: Any) -> "Attribute":
+        """Return this attribute with another value in the empty state."""
+        attribute = copy(self)
+        attribute._default = default
+        # The type may have been `Any` when the default was recorded.
+        base = Mapping if self._stored_as is Table else Set
+        attribute._converts_default = isinstance(default, base)
+        attribute.default = attribute.initial()
+        return attribute
 
     def stored(self, value: Any) -> Any:
         """Return a value in the form in which the machine holds it."""
@@ -115,22 +133,29 @@ class DeclaredState:
     def __init__(self, attributes: Mapping[str, Attribute]) -> None:
         # Sorted, so that the order of definition does not affect snapshots and digests.
         self.attributes: Final = dict(sorted(attributes.items()))
+        # Every attribute has an entry, because an earlier default may have had a factory.
         defaults = {name: each.default for name, each in self.attributes.items()}
-        dicts = [name for name, each in defaults.items() if isinstance(each, dict)]
-        factories = {f".{it}": getattr(defaults[it], "default_factory", None) for it in dicts}
-        self._new_classes = partial(Classes, [each.of for each in attributes.values()], factories)
-        self.classes = self._new_classes()
+        dicts = {name for name, each in defaults.items() if isinstance(each, dict)}
+        factories = {
+            f".{name}": getattr(each, "default_factory", None) if name in dicts else None
+            for name, each in defaults.items()
+        }
+        self._factories = factories
+        self.classes = Classes([each.of for each in attributes.values()], factories)
+        self._fingerprinted: dict[int, Classes] = {}
         try:
             self.default_fingerprints(1)
         except CodecError as error:
             raise ConfigError(f"the default of {error}") from error
 
-    def default_fingerprints(self, version: int) -> dict[str, str]:
-        """Return a short hash of each default, without what a version has retired."""
-        classes = self.classes_for(None, drops=version)
-        kept = {name: it for name, it in self.attributes.items() if version < retired_of(it.of)}
-        hashes = {name: _fingerprint(it.default, it.where, classes) for name, it in kept.items()}
-        for name, attribute in kept.items():
+    def default_fingerprints(self, version: int, defaults: Defaults = OF_CODE) -> dict[str, str]:
+        """Return a short hash of each attribute's default, without what a version has retired."""
+        classes = self._fingerprinted_classes(version)
+        hashes: dict[str, str] = {}
+        for name, attribute in self.attributes_with(defaults).items():
+            if retired_of(attribute.of) <= version:
+                continue
+            hashes[name] = _fingerprint(attribute.default, attribute.where, classes)
             # A hash names no class, so `Open()` and `Closed()` have the same one.
             members = [*map(class_in, union_members(bare_type(attribute.of)))]
             for cls in classes.declared.keys() & members if len(members) > 1 else ():
@@ -138,17 +163,45 @@ class DeclaredState:
                 hashes[f"{name}({module or tag})"] = str(type(attribute.default) is cls)
         return hashes
 
-    def classes_for(self, schema: RowSchema | None, drops: int) -> Classes:
-        """Return the classes that write rows of a schema, without the fields retired by `drops`."""
-        classes = self._new_classes()
-        for cls, field in schema.absent_fields() if schema else ():
-            with suppress(TypeError):  # `describe_misfit` reports it.
-                classes.omitted.setdefault(cls, {})[field.name] = field.fixed_default()
-        for cls in filter(is_record, classes.declared):
-            for field in fields_of(cls):
-                if field.retired <= drops:
-                    classes.omitted.setdefault(cls, {})[field.name] = ANY_VALUE
+    def field_fingerprint(
+        self, cls: Any, field: RecordField, version: int, defaults: Defaults = OF_CODE
+    ) -> str:
+        """Return a short hash of a field's default, or "" if it has no fixed one that can be saved."""
+        try:
+            default = defaults.of_field(cls, field)
+            return _fingerprint(default, field.name, self._fingerprinted_classes(version))
+        except (TypeError, CodecError):
+            return ""
+
+    def _fingerprinted_classes(self, version: int) -> Classes:
+        """Return the classes as mosaik 0.10 has them, which compares fingerprints too."""
+        if version not in self._fingerprinted:
+            self._fingerprinted[version] = _without_retired(self._new_classes(), version)
+        return self._fingerprinted[version]
+
+    def _new_classes(self, *, omits_since: bool = True) -> Classes:
+        classes = Classes((), self._factories, omits_since=omits_since)
+        classes.declared = dict(self.classes.declared)  # That saves a walk through all types.
         return classes
+
+    def attributes_with(self, defaults: Defaults) -> dict[str, Attribute]:
+        """Return the attributes with the recorded defaults in place of the declared ones."""
+        recorded = defaults.attributes.items()
+        replaced = {name: self.attributes[name].with_default(value) for name, value in recorded}
+        return self.attributes | replaced
+
+    def classes_for(
+        self, schema: RowSchema | None, drops: int, defaults: Defaults = OF_CODE
+    ) -> Classes:
+        """Return the classes that write rows of a schema, without the fields retired by `drops`."""
+        classes = self._new_classes(omits_since=False)
+        classes.default_of = defaults.of_field
+        classes.written_names = schema.former_names(self.classes) if schema else {}
+        classes.former_names = {**classes.written_names, **defaults.former_names}
+        for cls, field in schema.absent_fields() if schema else ():
+            with suppress(TypeError):  # The comparison with the record reports it.
+                classes.omitted.setdefault(cls, {})[field.name] = defaults.of_field(cls, field)
+        return _without_retired(classes, drops)
 
     def marked_schema(self, added_by: int, retired_by: int) -> RowSchema:
         """Return what one version has added according to this code, without what another has retired."""
@@ -158,53 +211,23 @@ class DeclaredState:
             if since_of(each.of) <= added_by and retired_by < retired_of(each.of)
         )
         classes = declared_by((each.of for each in self.attributes.values()), retired_by)
-        fingerprint = partial(_field_fingerprint, self.classes_for(None, drops=retired_by))
-        parts = {cls: marked_parts(cls, added_by, retired_by, fingerprint) for cls in classes}
-        return RowSchema(added_by, names, parts)
+        parts = {cls: marked_parts(cls, added_by, retired_by) for cls in classes}
+        return RowSchema(
+            added_by, names, parts, {it: name_in_record(self.classes, it) for it in parts}
+        )
 
     def schema_of(self, record: MachineRecord) -> RowSchema:
         """Return the schema that holds while a record is in force."""
         recorded = recorded_schema(self.classes, record.version, dict(record.types))
         return recorded or self.marked_schema(record.version, record.version)
 
-    def describe_misfit(self, machine: str, record: MachineRecord) -> str:
-        """Describe why this code cannot read all rows that a record allows, or return ""."""
-        schema = self.schema_of(record)
-        attributes = (
-            f"{machine}.{it}" for it in sorted(schema.attributes - self.attributes.keys())
-        )
-        for name in (*attributes, *schema.undeclared_fields()):
-            return (
-                f"{name} was removed or renamed, but version {record.version} is in force and has it. "
-                f"Declare it as Annotated[TYPE, Retired({record.version + 1})], and remove it once "
-                f"version {record.version + 1} is in force"
-            )
-        for name in schema.undeclared_classes:
-            return (
-                f"the class {name} was removed or renamed, but the state of version {record.version} "
-                f"may hold it. Declare it again, or give the renamed class __tag__ = {name!r}"
-            )
-        for member in schema.changed_members():
-            return (
-                f"{member} was removed or changed, but the state may hold it. Restore that member"
-            )
-        fingerprint = partial(_field_fingerprint, self.classes_for(None, drops=record.version))
-        for name in schema.changed_defaults(fingerprint):
-            return changed_default(f"{machine}.{name}")
-        for cls, field in schema.absent_fields():
-            try:
-                field.fixed_default()
-            except TypeError as error:
-                return f"the stored values of {cls.__name__} lack a field, and {error}"
-        return ""
 
-
-def _field_fingerprint(classes: Classes, field: RecordField) -> str:
-    try:
-        default = field.fixed_default()
-    except TypeError:
-        return ""
-    return _fingerprint(default, field.name, classes)
+def _without_retired(classes: Classes, version: int) -> Classes:
+    for cls in filter(is_record, classes.declared):
+        for field in fields_of(cls):
+            if field.retired <= version:
+                classes.omitted.setdefault(cls, {})[field.name] = ANY_VALUE
+    return classes
 
 
 def _fingerprint(default: Any, where: str, classes: Classes) -> str:
@@ -215,7 +238,7 @@ def _fingerprint(default: Any, where: str, classes: Classes) -> str:
     return digest.hexdigest()[:16]
 
 
-def _mismatch(of: Any, default: Any) -> str:
+def describe_mismatch(of: Any, default: Any) -> str:
     """Describe why a default is not of its type, as far as the codec of commands can tell."""
     if class_in(of) is Table:
         return "" if isinstance(default, Mapping) else "a Table needs none"

@@ -1,28 +1,50 @@
 """The end of a migration, after which no row or timer needs what the new version has retired."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.cells import HEADERS, find_header, intern_headers
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.machine.declarations.methods import name_in
-from mosaik.machines.machine.declarations.schedule import timers_in
+from mosaik.machines.machine.declarations.schedule import Timer, timers_in
 from mosaik.machines.machine.evaluation.transaction import Workspace
-from mosaik.machines.machine.rows.collection import Cell
+from mosaik.machines.machine.rows.collection import Cell, join_key, split_key
 from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, VALUE, Change, Rows
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.values.classes import Classes
 from mosaik.machines.values.shapes import UnsupportedValue
-from mosaik.primitives.encoding.records import fields_of, is_record, retired_of
+from mosaik.primitives.calls.names import name_in
+from mosaik.primitives.encoding.records import NEVER, fields_of, is_record, retired_of
 
 
-def require_no_retired_timer(definition: Definition, rows: Rows, version: int) -> None:
-    """Raise `ConfigError` if a timer has a command that the version has retired."""
-    methods = (each.method for each in definition.commands.values())
-    retired = {each.name for each in methods if each.retired <= version}
-    for timer in timers_in(rows) if retired else ():
-        if (name := name_in(timer.command)) in retired:
+class Rewrite(NamedTuple):
+    """Whether values are written again if their class has a new name, or a new field without `Since`.
+
+    The latter is needed only until the log records the defaults of fields.
+    """
+
+    renamed: bool
+    extended: bool
+
+
+def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
+    """Return a timer that holds one of these commands."""
+    timers = timers_in(rows) if names else ()
+    return next((timer for timer in timers if name_in(timer.command) in names), None)
+
+
+def require_timers_fit(definition: Definition, rows: Rows, version: int) -> None:
+    """Raise `ConfigError` if a timer has a command that a version of this code retires or lacks."""
+    retired = {each.method.name: each.method.retired for each in definition.commands.values()}
+    for timer in timers_in(rows):
+        name = name_in(timer.command)
+        if name not in retired and not name.startswith("@"):
+            raise ConfigError(
+                f"the command {name} was removed, but the timer {timer.key!r} would run it. Declare "
+                "it again until such timers have fired, or use `mosaik timer cancel`"
+            )
+        if retired.get(name, NEVER) <= version:
             raise ConfigError(
                 f"version {version} retires the command {name}, but the timer {timer.key!r} would "
                 "run it. Let such timers fire, or cancel or replace them in migrate()"
@@ -30,22 +52,38 @@ def require_no_retired_timer(definition: Definition, rows: Rows, version: int) -
 
 
 def remove_retired(
-    workspace: Workspace, rows: Rows, version: int, check: Callable[[], None], *, is_newest: bool
+    workspace: Workspace, rows: Rows, version: int, check: Callable[[], None], rewrite: Rewrite
 ) -> list[Change]:
     """Return the changes that remove the retired attributes and fields. Raise for undeclared ones.
 
-    `workspace` is that of the migration, whose codec leaves the retired fields out. With `is_newest`, the
-    version is that of this code, and records also get their unmarked new fields and class names. The code of
-    an earlier version may lack those.
+    `workspace` is that of the migration, whose codec leaves the retired fields out.
     """
     access = Access(rows, workspace.codec, check, is_query=False)
-    stale = list(_stale_headers(workspace.classes, rows, version, is_newest))
+    stale = list(_stale_headers(workspace.classes, rows, version, rewrite))
 
     def is_stale(cell: Cell) -> bool:
         return type(cell) is bytes and any(each in cell for each in stale)
 
     def rewritten(cell: Cell, where: str) -> Cell:
+        if not is_stale(cell):
+            return cell
         return access.encode(access.decode(cell, where, shared=False), where)
+
+    def rewritten_rows(name: str, where: str) -> Iterator[Change]:
+        (kind, head), collection = rows.heads[name], rows.collections[name]
+        if is_stale(head):  # It names the factory of a `defaultdict`. A new head has no rows.
+            yield DEFINE, name, kind, rewritten(head, where)
+        for columns in collection.scan():
+            check()
+            for place, key, cell in zip(*columns, strict=True):
+                if not any(map(is_stale, (head, key, cell))):
+                    continue
+                if collection.is_indexed and is_stale(key):
+                    identity, exact = split_key(key)
+                    new_key: Cell = join_key((identity, rewritten(exact, where)))
+                else:
+                    new_key = rewritten(key, where)
+                yield PUT, name, place, new_key, rewritten(cell, where)
 
     changes: list[Change] = []
     for name, (kind, head) in sorted(rows.heads.items()):
@@ -61,15 +99,11 @@ def remove_retired(
         elif kind == VALUE and is_stale(head):
             changes.append((DEFINE, name, VALUE, rewritten(head, attribute.where)))
         elif kind != VALUE and stale:
-            for columns in rows.collections[name].scan():
-                check()
-                for place, key, cell in zip(*columns, strict=True):
-                    if is_stale(cell):
-                        changes.append((PUT, name, place, key, rewritten(cell, attribute.where)))
+            changes += rewritten_rows(name, attribute.where)
     return changes + intern_headers(rows, access.headers)
 
 
-def _stale_headers(classes: Classes, rows: Rows, version: int, is_newest: bool) -> Iterator[bytes]:
+def _stale_headers(classes: Classes, rows: Rows, version: int, rewrite: Rewrite) -> Iterator[bytes]:
     """Yield the id of each header whose values must be written again."""
     for names, _, _ in rows.collections[HEADERS].scan() if HEADERS in rows.collections else ():
         for name in names:
@@ -79,9 +113,8 @@ def _stale_headers(classes: Classes, rows: Rows, version: int, is_newest: bool) 
                 fields = fields_of(layout.shape.cls) if is_record(layout.shape.cls) else ()
                 retired = {each.name for each in fields if each.retired <= version}
                 has_retired = bool(retired - {each.name for each in layout.added})
-                is_outdated = is_record(layout.shape.cls) and (
-                    classes.is_renamed(header)
-                    or any(it.since == 1 and it.name not in retired for it in layout.added)
-                )
-                if layout.removed or has_retired or (is_newest and is_outdated):
+                is_extended = any(it.since == 1 and it.name not in retired for it in layout.added)
+                is_renamed = rewrite.renamed and classes.is_renamed(header)
+                is_outdated = is_renamed or (rewrite.extended and is_extended)
+                if layout.removed or has_retired or is_outdated:
                     yield name

@@ -20,7 +20,7 @@ calls. They are converted to rows whenever rows are needed.
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
@@ -28,6 +28,7 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.errors import (
     ERROR_RESULTS,
+    AdditionNotInForce,
     CodecError,
     CommandFailed,
     ConfigError,
@@ -36,6 +37,7 @@ from mosaik.errors import (
     TimeLimitExceeded,
 )
 from mosaik.machines.machine.cells import HEADERS, is_own_cell
+from mosaik.machines.machine.declarations.defaults import OF_CODE
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.machine.declarations.schedule import (
@@ -52,6 +54,7 @@ from mosaik.machines.machine.declarations.schedule import (
     timers_in,
 )
 from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.evaluation.effects import (
     CommandEffects,
     CommandStatus,
@@ -61,7 +64,12 @@ from mosaik.machines.machine.evaluation.effects import (
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
-from mosaik.machines.machine.evaluation.retirement import remove_retired, require_no_retired_timer
+from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
+from mosaik.machines.machine.evaluation.retirement import (
+    Rewrite,
+    remove_retired,
+    require_timers_fit,
+)
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace, assigned_form
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
@@ -73,7 +81,7 @@ from mosaik.machines.protocol.events import EventHistory
 from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.records import retired_of
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_record import MachineRecord, revision_of
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
 SNAPSHOT_MARK: Final = b"\0rows1"
@@ -130,8 +138,12 @@ class Runner:
     def __init__(self, machine: Any, definition: Definition) -> None:
         self._machine: Final = machine
         self.definition: Final = definition
-        self._workspace: Final = Workspace(definition.state)
-        #: The workspace of commands, which has the schema of the version in force.
+        #: The record in force, and the defaults that it holds.
+        self.record = MachineRecord()
+        self._defaults = OF_CODE
+        self.commands = CommandsInForce(definition, self.record)
+        self._workspace = Workspace(definition.state)
+        #: The workspace of commands, which has the schema of that record.
         self._in_force = self._workspace
         self.rows = Rows()
         self.history: Final = EventHistory()
@@ -157,7 +169,9 @@ class Runner:
     @cached_property
     def results(self) -> ResultCodec:
         machine = self._machine
-        return ResultCodec((machine.command_type, machine.query_type, machine.result_type))
+        declared = machine.command_type, machine.query_type, machine.result_type
+        # A member of mosaik 0.10 cannot repeat a result that has a field which its class lacks.
+        return ResultCodec(declared, omits_since=revision_of(self.record) is None)
 
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """From now on, only effects change the state. The arguments are called for queries."""
@@ -166,9 +180,22 @@ class Runner:
         self._plain.clear()
 
     def enforce(self, record: MachineRecord) -> None:
-        """Let commands write only what the version of a record has."""
+        """Read rows with the defaults of a record, and let commands write only what it has."""
         state = self.definition.state
-        self._in_force = Workspace(state, state.schema_of(record))
+        self.record = record
+        vars(self).pop("results", None)
+        self.commands = CommandsInForce(self.definition, record)
+        self._defaults = defaults = read_defaults(state, record)
+        self._workspace = Workspace(state, defaults=defaults)
+        self._in_force = Workspace(state, state.schema_of(record), defaults=defaults)
+
+    def read_command(self, call: bytes) -> Any:
+        """Decode a command under the record that is in force now; see `CommandsInForce.read`."""
+        return self.commands.read(call)
+
+    def with_earliest_keys(self, payloads: list[bytes]) -> list[bytes]:
+        """Likewise for `CommandsInForce.with_earliest_keys`."""
+        return self.commands.with_earliest_keys(payloads)
 
     # -- attributes ---------------------------------------------------------------------------------
 
@@ -231,21 +258,6 @@ class Runner:
         transaction.close()
         return rows
 
-    def default_rows(self, version: int) -> dict[str, bytes]:
-        """Return the encoded effects that would store each small default of a version, by attribute."""
-        state = self.definition.state
-        workspace = Workspace(state, drops=version)
-        encoded: dict[str, bytes] = {}
-        for name in sorted(state.marked_schema(version, version).attributes):
-            access = Access(Rows(), workspace.codec, _no_limit, is_query=False)
-            # A default that cannot be rows fails the commands that use it, and not the group.
-            with suppress(CodecError, TypeError, ValueError):
-                if changes := Transaction(workspace, access).small_default(name):
-                    encoded[name] = encode_effects(
-                        CommandEffects(CommandStatus.SUCCEEDED, None, changes)
-                    )
-        return encoded
-
     def attribute_sizes(self) -> list[tuple[str, int, int]]:
         """Return the name, the number of rows and the bytes of each attribute that has rows."""
         names = sorted(name for name in self.rows.heads if not name.startswith("@"))
@@ -255,7 +267,8 @@ class Runner:
         return self.rows_with(self._plain) if self._plain else self.rows
 
     def _open(self, rows: Rows, check: Callable[[], None], *, is_query: bool) -> Transaction:
-        return Transaction(self._workspace, Access(rows, self._workspace.codec, check, is_query))
+        workspace = self._workspace  # Another thread may replace it.
+        return Transaction(workspace, Access(rows, workspace.codec, check, is_query))
 
     def _begin(
         self, draft: Draft, context: ApplyContext, budget: Budget, workspace: Workspace
@@ -329,7 +342,7 @@ class Runner:
         check = transaction.access.check
         check()
         if timer is not None:
-            command = self.definition.command_codec.decode(timer.command)
+            command = self.commands.read(timer.command)
         if (handler := self.definition.commands.get(command.__class__)) is None:
             raise CodecError(
                 f"{preview(command)} is not a command of {type(self._machine).__name__}"
@@ -436,16 +449,21 @@ class Runner:
         return ORIGIN not in self.rows.heads and self.rows.value(MIGRATED, 1) >= version
 
     def prepare(
-        self, draft: Draft, context: ApplyContext, version: int, budget: Budget
+        self, draft: Draft, context: ApplyContext, record: MachineRecord, budget: Budget
     ) -> list[bytes]:
-        """Run the hooks that are due, and return their effects in parts. Safe on a worker thread.
+        """Run the hooks that must precede a record, and return their effects in parts.
 
-        It advances the draft. If a hook raises, so does this, and the draft must be dropped.
+        It is safe on a worker thread, and advances the draft. If a hook raises, so does this, and the draft
+        must be dropped.
         """
         effects = CommandEffects(CommandStatus.SUCCEEDED, None)
 
+        def add(changes: list[Change]) -> None:
+            draft.rows.apply(changes)
+            effects.changes += changes
+
         def run(
-            hook: Callable[[], None], in_force: int, record: Change, workspace: Workspace
+            hook: Callable[[], None], in_force: int, mark: Change, workspace: Workspace
         ) -> None:
             transaction = self._begin(draft, context._replace(version=in_force), budget, workspace)
             try:
@@ -455,39 +473,41 @@ class Runner:
                 changes = transaction.changes()
             finally:
                 self._end(transaction)
-            changes.append(record)
             budget.check()
-            draft.rows.apply(changes)
+            add([*changes, mark])
             draft.event_revision += len(transaction.events)
-            effects.changes += changes
             effects.events += transaction.events
 
         state, reached = self.definition.state, draft.rows.value(MIGRATED, 1)
+        new_workspace = partial(Workspace, state, defaults=self._defaults)
+        version, is_pinned = record.version, revision_of(record) is not None
+
+        def clean(workspace: Workspace, each: int) -> None:
+            # The code of an earlier version may lack the new names and fields.
+            is_newest = each == self._machine.version
+            rewrite = Rewrite(renamed=is_newest, extended=is_newest and not is_pinned)
+            add(remove_retired(workspace, draft.rows, each, budget.check, rewrite))
+
         if (origin := draft.rows.value(ORIGIN)) is not None:
             start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
             workspace = self._in_force
             if reached < version:
-                workspace = Workspace(state, state.marked_schema(version, reached))
+                workspace = new_workspace(state.marked_schema(version, reached))
             run(start, reached, (DROP, ORIGIN), workspace)
         for each in range(reached + 1, version + 1):
-            workspace = Workspace(state, state.marked_schema(version, each - 1), drops=each)
-            migrate = partial(self._migrate, each)
-            run(migrate, each, (DEFINE, MIGRATED, VALUE, each), workspace)
-            is_newest = each == self._machine.version
-            removals = remove_retired(
-                workspace, draft.rows, each, budget.check, is_newest=is_newest
-            )
-            draft.rows.apply(removals)
-            effects.changes += removals
-        require_no_retired_timer(self.definition, draft.rows, version)
+            workspace = new_workspace(state.marked_schema(version, each - 1), drops=each)
+            run(partial(self._migrate, each), each, (DEFINE, MIGRATED, VALUE, each), workspace)
+            clean(workspace, each)
+        schema = state.schema_of(record)
+        defaults = read_defaults(state, record)._replace(former_names=self._defaults.former_names)
+        workspace = Workspace(state, schema, version, defaults)
+        if reached == version and state.schema_of(self.record).renamed_classes(schema):
+            clean(workspace, version)
+        if reached < version or record.schema != self.record.schema:
+            require_timers_fit(self.definition, draft.rows, version)
         if version == self._machine.version:  # An earlier version may lack the attribute.
-            workspace = self._in_force
-            if reached < version:
-                workspace = Workspace(state, state.marked_schema(version, version), drops=version)
             access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
-            defaults = Transaction(workspace, access).large_defaults()
-            draft.rows.apply(defaults)
-            effects.changes += defaults
+            add(Transaction(workspace, access).kept_defaults())
         return split_effects(effects, budget)
 
     def _migrate(self, version: int) -> None:
@@ -585,7 +605,8 @@ def _too_large(size: int, room: int) -> CodecError:
 
 
 def _failure(error: BaseException) -> CommandFailed:
-    if isinstance(error, TimeLimitExceeded):
-        return TimeLimitExceeded(text_of(error))
+    for cls in (TimeLimitExceeded, AdditionNotInForce):
+        if isinstance(error, cls):
+            return cls(text_of(error))
     text = f"{type(error).__name__}: {text_of(error)}"
     return CommandFailed(text.encode()[:_MAX_FAILURE_BYTES].decode(errors="ignore"))

@@ -19,10 +19,18 @@ the type of a key to one that needs the other form.
 import logging
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final
 
-from mosaik.errors import CodecError
-from mosaik.machines.machine.cells import CellCodec, header_id, intern_headers, is_same_cell
+from mosaik.errors import AdditionNotInForce, CodecError
+from mosaik.machines.machine.cells import (
+    HEADERS,
+    CellCodec,
+    header_id,
+    intern_headers,
+    is_same_cell,
+)
+from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.schedule import TimerChanges
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
@@ -52,10 +60,13 @@ from mosaik.machines.machine.views.sets import SetView
 from mosaik.machines.machine.views.view import ContainerView, elements_of
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.values.classes import remember
+from mosaik.machines.values.copying import copy_value
+from mosaik.machines.values.kinds import find_kind
 from mosaik.machines.values.sets import StableSet
 from mosaik.machines.values.stream import pack
 from mosaik.machines.values.table import Table
 from mosaik.primitives.encoding.annotations import annotations_within, class_in
+from mosaik.primitives.encoding.records import retired_of
 
 _VIEWS: Final[dict[Any, type[ContainerView]]] = {
     dict: DictView,
@@ -70,6 +81,8 @@ _VIEWS: Final[dict[Any, type[ContainerView]]] = {
 #: A default with more elements gets its rows in advance, because a command may lack the time.
 _LARGE_DEFAULT: Final = 100
 _LARGE_ROW: Final = 16 << 10
+#: What a default raises that cannot be rows. It fails the commands that use it, and not the group.
+UNSAVABLE: Final = (CodecError, TypeError, ValueError)
 
 log = logging.getLogger("mosaik.groups")
 
@@ -78,41 +91,78 @@ class Workspace:
     """What the transactions of one machine share.
 
     They may write only what `schema` has, and leave out the fields that the version `drops` has retired.
+    `kept` names the attributes that keep their rows even if they have their default.
     """
 
     def __init__(
-        self, state: DeclaredState, schema: RowSchema | None = None, drops: int = 1
+        self,
+        state: DeclaredState,
+        schema: RowSchema | None = None,
+        drops: int = 1,
+        defaults: Defaults = OF_CODE,
     ) -> None:
-        self.attributes: Final = state.attributes
-        self.classes: Final = state.classes_for(schema, drops)
+        self.attributes: Final = state.attributes_with(defaults)
+        self.classes: Final = state.classes_for(schema, drops, defaults)
+        self._lost: Final = defaults.lost
         self.codec: Final = CellCodec(self.classes)
         self._schema: Final = schema
         self.absent_names: Final = self.attributes.keys() - (schema or self).attributes
+        large = {name for name, each in self.attributes.items() if _is_large(each.default)}
+        self.kept: Final = (large | defaults.unrecorded) - self.absent_names
+        #: `RowSchema.absent_kinds` of each attribute that has some.
+        self.widened: Final = {
+            name: kinds
+            for name, each in self.attributes.items()
+            if schema is not None and (kinds := schema.absent_kinds(name, each.of))
+        }
         #: `RowSchema.find_absent` by header.
         self._absent: Final[dict[bytes, str]] = {}
         #: The empty container for the cell of each head.
         self.empties: Final[dict[Cell, Any]] = {}
         self.default_cells: Final = {
             name: self.codec.encode(each.default, each.where, lambda: None)[0]
-            for name, each in state.attributes.items()
+            for name, each in self.attributes.items()
+            if name not in self.kept
         }
         self._reported: Final[set[str]] = set()
 
+    def initial(self, name: str) -> Any:
+        """Return the value of an attribute that has no rows."""
+        attribute = self.attributes[name]
+        if name in self._lost:
+            raise CodecError(
+                f"{attribute.where} has its earlier default, which is too large for the log. Run "
+                "that default again, and change it once a command has assigned the attribute"
+            )
+        return attribute.initial()
+
     def require_in_schema(self, changes: list[Change], headers: Iterable[bytes]) -> None:
-        """Raise `CodecError` if changes, whose cells have some of these headers, exceed the schema."""
+        """Raise an error if changes, whose cells have some of these headers, exceed the schema."""
         if (schema := self._schema) is None:
             return
         for change in changes if self.absent_names else ():
             for name in change[1] if change[0] == MOVE else (change[1],):
                 if name in self.absent_names and change[0] != DROP:
-                    raise _not_in_force(self.attributes[name].where, schema.version)
+                    raise self._not_in_force(self.attributes[name].where, schema)
         for header in headers:
             if (absent := self._absent.get(header)) is None:
                 absent = remember(self._absent, header, schema.find_absent(self.classes, header))
             # The header may be that of a default, which is not written.
             for change in changes if absent else ():
                 if any(type(cell) is bytes and header_id(header) in cell for cell in change):
-                    raise _not_in_force(absent, schema.version)
+                    raise self._not_in_force(absent, schema)
+
+    def _not_in_force(self, what: str, schema: RowSchema) -> Exception:
+        version = schema.version
+        retired = [it.where for it in self.attributes.values() if retired_of(it.of) <= version]
+        fields = schema.absent_fields()
+        retired += [f"{cls.__name__}.{it.name}" for cls, it in fields if it.retired <= version]
+        if what in retired:
+            return CodecError(
+                f"{what} cannot be stored, because version {version} is in force and lacks it. It "
+                "is retired, so leave it at its default"
+            )
+        return AdditionNotInForce.of(f"it stores {what}")
 
     def report_large_rows(self, rows: Rows, changes: list[Change]) -> None:
         """Warn, once per attribute, if one of these changes will replace a large row with another."""
@@ -232,7 +282,7 @@ class Transaction:
     def _load(self, name: str, attribute: Attribute) -> Any:
         access, where = self.access, attribute.where
         if (head := access.rows.heads.get(name)) is None:
-            return self._split(attribute, attribute.initial())
+            return self._split(attribute, self._workspace.initial(name))
         kind, cell = head
         if kind == VALUE:
             value = access.decode(cell, where, access.is_query)
@@ -289,33 +339,45 @@ class Transaction:
         self._workspace.require_in_schema(changes, access.headers)
         if changes and access.headers:
             changes += intern_headers(access.rows, access.headers)
+        if self._workspace.widened:
+            self._require_recorded_kinds(changes)
         if self.timers is not None:
             changes += self.timers.changes()
         return changes
 
-    def large_defaults(self) -> list[Change]:
-        """Return the changes that give each large default its rows."""
+    def _require_recorded_kinds(self, changes: list[Change]) -> None:
+        """Refuse a value that only a wider type allows. Cells do not show that, so read the changed ones."""
+        workspace, rows = self._workspace, self.access.rows.fork()
+        written = [change for change in changes if change[0] in (DEFINE, PUT)]
+        names = sorted(workspace.widened.keys() & {change[1] for change in written})
+        rows.apply([(DEFINE, name, *rows.heads[name]) for name in names if name in rows.heads])
+        rows.apply(change for change in written if change[1] in (*names, HEADERS))
+        reader = Transaction(workspace, Access(rows, workspace.codec, self.access.check, True))
+        for name in names:
+            value, of = copy_value(reader.get(name)), workspace.attributes[name].of
+            if found := find_kind(value, of, name, workspace.widened[name]):
+                raise AdditionNotInForce.of(f"it stores {found}")
+
+    def kept_defaults(self) -> list[Change]:
+        """Return the changes that give each default its rows if it is large, or the record lacks it."""
         changes: list[Change] = []
-        for name, attribute in self._workspace.attributes.items():
-            is_due = _is_large(attribute.default) and name not in self.access.rows.heads
-            if (
-                is_due
-                and name not in self._workspace.absent_names
-                and isinstance(view := self.get(name), ContainerView)
-            ):
-                changes += self._define(name, elements_of(view))
+        for name in sorted(self._workspace.kept - self.access.rows.heads.keys()):
+            with suppress(*UNSAVABLE):
+                changes += self._default_rows(name)
         return changes + intern_headers(self.access.rows, self.access.headers)
 
     def small_default(self, name: str) -> list[Change]:
         """Return the changes that would store a default in empty rows, or none if it is large."""
-        attribute = self._workspace.attributes[name]
-        if _is_large(attribute.default):
+        if _is_large(self._workspace.attributes[name].default):
             return []
+        changes = self._default_rows(name)
+        return changes + intern_headers(self.access.rows, self.access.headers)
+
+    def _default_rows(self, name: str) -> list[Change]:
         if isinstance(value := self.get(name), ContainerView):
-            changes = self._define(name, elements_of(value))
-        else:
-            changes = [(DEFINE, name, VALUE, self.access.encode(value, attribute.where))]
-        return [*changes, *intern_headers(self.access.rows, self.access.headers)]
+            return self._define(name, elements_of(value))
+        where = self._workspace.attributes[name].where
+        return [(DEFINE, name, VALUE, self.access.encode(value, where))]
 
     def describe_large_row(self) -> str:
         """Return a remark on the largest attribute that was read as one row, if that is large."""
@@ -334,7 +396,10 @@ class Transaction:
         return sorted(name for name in names if not _may_fill(self._workspace.attributes[name]))
 
     def _save_value(self, name: str, attribute: Attribute, value: Any) -> list[Change]:
-        old, default = self._loaded.get(name, UNSAVED), self._workspace.default_cells[name]
+        old, default = (
+            self._loaded.get(name, UNSAVED),
+            self._workspace.default_cells.get(name, UNSAVED),
+        )
         cell = self.access.save(value, old, attribute.where, (str, attribute.where))
         if cell is old:
             return []
@@ -345,7 +410,7 @@ class Transaction:
     def _save_whole(self, name: str, attribute: Attribute, elements: Elements) -> list[Change]:
         changes = self._define(name, elements)
         default = attribute.default
-        is_kept = _is_large(default) and name in self.access.rows.heads
+        is_kept = name in self._workspace.kept
         if default.__class__ in _VIEWS and len(default) == elements.rows.count and not is_kept:
             view = self._split(attribute, attribute.initial())
             if isinstance(view, ContainerView) and pack(changes) == pack(
@@ -375,14 +440,6 @@ def assigned_form(attribute: Attribute, value: Any) -> Any:
     """Return what an assignment binds an attribute to. A view stays the same object."""
     is_kept = isinstance(value, ContainerView) and attribute.has_rows(value.__class__)
     return value if is_kept else attribute.stored(value)
-
-
-def _not_in_force(what: str, version: int) -> CodecError:
-    return CodecError(
-        f"{what} cannot be stored, because version {version} is in force and lacks it. If it is new, "
-        f"give the machine a version above {version}, and check self.context.version before you "
-        "store it. If it is retired, leave it at its default"
-    )
 
 
 def _is_large(default: Any) -> bool:

@@ -2,12 +2,52 @@
 
 A `Machine` replays no command, so its code must fit only the newest record. While it differs from an earlier
 one, the node applies the log but runs no command or query. It stops if it catches up in that state.
+
+Code *fits* a record if it can read all that the record allows. It may have more, which comes into force with
+another record of the same version; see `recording`.
 """
 
+from functools import cached_property, lru_cache
+from typing import Final
+
+from msgspec import DecodeError
+from msgspec.structs import replace
+
+from mosaik.errors import GroupMismatch
+from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.machines.machine.evaluation.retirement import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
-from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
+from mosaik.machines.machine.replication import recording
+from mosaik.machines.machine.replication.comparison import StateComparison
+from mosaik.primitives.calls.compare import command_names, compare_calls
+from mosaik.primitives.calls.defaults import call_defaults
+from mosaik.primitives.calls.names import name_in
+from mosaik.primitives.machine_record import (
+    ROW_SCHEMA,
+    MachineRecord,
+    revision_of,
+    structure_of,
+    with_protocol,
+    with_revision,
+)
+from mosaik.primitives.schema_change import (
+    SchemaChange,
+    Verdict,
+    addition,
+    describe_refusals,
+    needs_mark,
+)
+
+_MALFORMED: Final = (
+    AttributeError,
+    DecodeError,
+    LookupError,
+    RecursionError,
+    TypeError,
+    ValueError,
+)
 
 
 class RowsCode(MachineCode):
@@ -15,10 +55,43 @@ class RowsCode(MachineCode):
 
     def __init__(self, machine: AnyMachine, runner: Runner) -> None:
         self._runner = runner
+        self._definition = runner.definition
+        self._types = tuple(self._definition.describe_types().items())
+        # The leader asks at each poll.
+        self._amended = lru_cache(maxsize=1)(self._amend)
+        self._has_changes = lru_cache(maxsize=1)(self._differs_from)
         super().__init__(machine)
 
-    def _default_rows(self, version: int) -> dict[str, bytes]:
-        return self._runner.default_rows(version)
+    def record(self, version: int) -> MachineRecord:
+        # The code of an earlier version may have narrower types, which this code does not know.
+        return replace(
+            super().record(version), types=self._types if version == self.version else ()
+        )
+
+    def successor(
+        self, previous: MachineRecord | None, version: int, *, may_pin: bool
+    ) -> MachineRecord:
+        previous = previous and self._own_part(previous)
+        pin = may_pin or (previous is not None and revision_of(previous) is not None)
+        return recording.successor(self._definition, self.record(version), previous, pin=pin)
+
+    def amended(self, record: MachineRecord, *, may_pin: bool) -> MachineRecord:
+        is_due = self.describes(record) and (may_pin or revision_of(record) is not None)
+        return self._amended(record) if is_due else record
+
+    def _amend(self, record: MachineRecord) -> MachineRecord:
+        return recording.amended(self._definition, record)
+
+    def has_changes(self, record: MachineRecord) -> bool:
+        return record.version == self.version and self._has_changes(record)
+
+    def _differs_from(self, record: MachineRecord) -> bool:
+        is_other = structure_of(record) != structure_of(self.record(self.version))
+        return is_other or recording.is_outdated(self._definition, record)
+
+    @cached_property
+    def declaration(self) -> MachineRecord:  # pyright: ignore[reportIncompatibleMethodOverride]
+        return with_protocol(self.successor(None, self.version, may_pin=True), SUPPORTED.highest)
 
     def can_complete(self, record: MachineRecord) -> bool:
         """Return True if a record lacks a schema of commands or of rows that this code can supply."""
@@ -27,14 +100,65 @@ class RowsCode(MachineCode):
         is_newest = record.version == self.version
         return is_newest and all(path != ROW_SCHEMA for path, _ in record.types)
 
-    def _must_fit(self, version: int) -> bool:
-        return version == self.version
+    def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
+        self.require_version(record.version, where)
+        if not self.describes(record) or record == self.declaration:
+            return None
+        if not (refusals := describe_refusals(self.compare(record))):
+            return None
+        return GroupMismatch(f"{self._name} does not fit the schema {where}: {refusals}")
 
-    def _has_schema(self, version: int) -> bool:
-        return True  # An empty one means that this code has retired all commands of the version.
+    def compare(self, record: MachineRecord) -> list[SchemaChange]:
+        if record.version > self.version:
+            return super().compare(record)
+        try:
+            return self._compare(record)
+        except _MALFORMED as error:  # A peer's declaration may hold anything.
+            text = f"the schema cannot be read ({type(error).__name__}: {error!s:.200})"
+            return [needs_mark(text, "Check the node that wrote it")]
 
-    def _describe_misfit(self, record: MachineRecord) -> str:
-        return self._runner.definition.state.describe_misfit(self._name, record)
+    def _compare(self, record: MachineRecord) -> list[SchemaChange]:
+        own = self.record(self.version)
+        state = StateComparison(self._name, self._definition.state, own, record)
+        changes = self._compare_commands(dict(record.schema), record.version, record.version)
+        if record.version < self.version:
+            in_force = dict(self.schemas[record.version - 1])
+            marked = self._compare_commands(in_force, self.version, record.version)
+            changes += [each for each in marked if each.verdict is not Verdict.NEEDS_MARK]
+            changes.insert(0, addition(f"version {self.version}"))
+        changes += state.changes()
+        return sorted(dict.fromkeys(changes), key=lambda each: [*Verdict].index(each.verdict))
+
+    def _compare_commands(
+        self, recorded: dict[str, str], version: int, in_force: int
+    ) -> list[SchemaChange]:
+        own = dict(self.schemas[version - 1])
+        if own == recorded:
+            return []
+        defaults = call_defaults(
+            self._definition.command_type, version, own.keys() - recorded.keys()
+        )
+        return compare_calls(self._name, recorded, own, defaults, in_force)
+
+    def require_state(self, record: MachineRecord) -> None:
+        declared = {each.method.name for each in self._definition.commands.values()}
+        lacking = command_names(dict(record.schema)) - declared if self.describes(record) else ()
+        if (timer := find_timer_of(self._runner.rows, lacking)) is not None:
+            raise GroupMismatch(
+                f"{self._name} lacks the command {name_in(timer.command)}, but the timer {timer.key!r} "
+                "would run it. Declare it again until such timers have fired, or use `mosaik timer "
+                "cancel` with the code that has it. If it was renamed, write "
+                f"@command(name={name_in(timer.command)!r})"
+            )
 
     def enforce(self, record: MachineRecord) -> None:
-        self._runner.enforce(record if self.describes(record) else MachineRecord(record.version))
+        self._runner.enforce(self._own_part(record))
+
+    def _own_part(self, record: MachineRecord) -> MachineRecord:
+        """After a rebind, the schema is that of another machine, but the rows still need their defaults."""
+        if self.describes(record):
+            return record
+        revision = revision_of(record)
+        if revision is None:
+            return MachineRecord(record.version)
+        return with_revision(MachineRecord(record.version, defaults=record.defaults), revision)

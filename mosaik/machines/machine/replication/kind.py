@@ -1,6 +1,7 @@
 """`EffectsKind`, the `MachineKind` of a `Machine`."""
 
-from collections.abc import Callable, Iterator
+import asyncio
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from mosaik.groups.runtime.activity import CommandCounts
@@ -8,13 +9,13 @@ from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import ListedTimer, Propose
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.port import CorePort
-from mosaik.machines.machine.declarations.methods import name_in
 from mosaik.machines.machine.declarations.schedule import (
     CancelTimer,
     Timer,
     check_timer_key,
     failed_timers_in,
     failures_of,
+    timers_in,
 )
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -23,6 +24,7 @@ from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.protocol.isolation import Isolation
+from mosaik.primitives.calls.names import name_in
 
 
 def _listed(runner: Runner, timer: Timer) -> ListedTimer:
@@ -38,6 +40,11 @@ class _Schedule:
 
     def timers(self) -> Iterator[ListedTimer]:
         return (_listed(self._runner, each) for each in self._runner.timers())
+
+    async def find_holders(self, commands: Collection[str]) -> dict[str, str]:
+        rows, wanted = self._runner.rows.fork(), frozenset(commands)
+        held = ((name_in(timer.command), timer.key) for timer in timers_in(rows))
+        return await asyncio.to_thread(lambda: {name: key for name, key in held if name in wanted})
 
     def cancellation(self, key: str) -> CancelTimer:
         return CancelTimer(check_timer_key(key))

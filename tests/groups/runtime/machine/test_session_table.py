@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import dataclass, make_dataclass
 from math import inf
 from typing import Any
 
@@ -22,7 +23,7 @@ from mosaik.groups.runtime.machine.session_table import (
 )
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines import Counter, Machine, command
-from mosaik.machines.values.result_codec import UnavailableResult
+from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.membership import KeyLimits
@@ -44,6 +45,17 @@ class Notes(Machine, name="notes"):
     def add(self, size: int) -> bytes | list[int]:
         self.sizes.append(size)
         return bytes(size) if size else self.sizes
+
+
+@dataclass
+class Note:
+    size: int
+
+
+class Receipts(Machine, name="receipts"):
+    @command
+    def add(self) -> Note:
+        return Note(1)
 
 
 encode = Codec[Any](Notes().command_type).encode
@@ -101,6 +113,16 @@ def test_cached_atom_keeps_its_type_in_a_snapshot(replica: Replica, result: Any)
     rows = Codec[Any](list[SessionState])
     table.load(rows.decode(rows.encode(table.export())))
     assert repr(table.admit(header, 2, 0)) == repr(CachedResult(1, result))
+
+
+def test_duplicate_gets_a_result_of_newer_code_as_the_leader_encoded_it() -> None:
+    newer = make_dataclass("Note", [("size", int), ("author", str)])
+    header, table = SessionHeader(SessionOp.COMMAND, 1, 0, 1, 1), SessionTable(Receipts())
+    encoded = ResultCodec([newer]).encode(newer(1, "ann"))
+    assert table.admit(header, 1, 0) is None
+    table.record(header, 1, 0, [newer(1, "ann")], {0: encoded})
+    outcome: Any = table.admit(header, 2, 0)
+    assert (outcome.result.encoded, outcome.result.decode()) == (encoded, Note(1))
 
 
 def test_command_waits_for_an_earlier_one_until_that_is_abandoned(replica: Replica) -> None:

@@ -26,6 +26,7 @@ from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.primitives.entry import Entry, EntryKind, seal
+from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.primitives.session_header import SessionId, stamp, with_effects
 from tests.planting import Change, edits, returns, skips
 from tests.waiting import turns
@@ -146,7 +147,8 @@ class Leader:
         self.commit()
 
     def upgrade(self) -> None:
-        self.evaluator.upgrade(2, self.applier.code.payload(2), Mock(), lambda: True)
+        record = self.applier.code.successor(self.applier.machine_record, 2, may_pin=True)
+        self.evaluator.upgrade(2, machine_record_codec.encode(record), Mock(), lambda: True)
 
     def step(self, count: int = 1, now: float = 0) -> None:
         for _ in range(count):

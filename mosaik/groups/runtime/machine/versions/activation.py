@@ -1,4 +1,4 @@
-"""The decision to put a newer machine version in force, and the gate for requests that need one.
+"""The decision to put a newer machine version or schema in force, and the gate for requests that need one.
 
 Theory of operation
 -------------------
@@ -12,9 +12,11 @@ A member can still be rolled back between the leader's decision and the commit. 
 members join and restart, so the leader decides again at its end.
 
 The leader proposes only when it has applied everything that earlier leaders committed, and has one
-proposal outstanding at most. A duplicate would be harmless, because the version never decreases.
+proposal outstanding at most. It decides before it runs the first command of its term.
 
-The group's `protocol` version is recorded by the same entries, under the same rules.
+The group's `protocol` version is recorded by the same entries, under the same rules. So are the changes of a
+`Machine` that need no version. Those have no order, so all members must declare the same; see `Rollout`.
+Only the defaults that `MachineCode.amended` adds need no other member.
 
 **Requests.** A call of `Group.upgrade` repeats its request, and the leader answers each with its progress.
 After a failed migration, only a call that the leader has not seen before starts another.
@@ -35,19 +37,28 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import View
-from mosaik.errors import ERROR_RESULTS, ApplyError, CodecError, VersionNotInForce
+from mosaik.errors import ERROR_RESULTS, ApplyError, CodecError, FrameTooLarge, VersionNotInForce
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
+from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Upgrade
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
+from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.machines.values.copying import detach
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import machine_record_codec, with_protocol
+from mosaik.primitives.machine_record import (
+    MachineRecord,
+    machine_record_codec,
+    revision_of,
+    structure_of,
+    with_protocol,
+)
+from mosaik.primitives.schema_change import SchemaChange, Verdict, describe_refusals
 from mosaik.primitives.session_header import SessionOp, unwrap
 
 log = logging.getLogger("mosaik.groups")
@@ -109,15 +120,25 @@ class VersionGate:
 
 
 class MigrationFailure(NamedTuple):
-    """The version that `Machine.migrate` did not reach, the class of its exception, and a description."""
+    """The version that a migration did not reach or change, the class of its exception, and a description."""
 
     version: int
     error: str
     reason: str
 
 
+class _Proposal(NamedTuple):
+    """A record that this node has proposed as the leader of a term, to replace ``previous``."""
+
+    cluster_id: bytes
+    term: int
+    previous: MachineRecord
+    record: MachineRecord
+    is_requested: bool
+
+
 class Activation:
-    """The activation of machine versions, as one node sees it."""
+    """The activation of machine versions and schemas, as one node sees it."""
 
     def __init__(self, port: CorePort, applier: Applier, gate: VersionGate, leader: Leader) -> None:
         self._leader = leader
@@ -135,99 +156,175 @@ class Activation:
             self._status,
             auto_upgrade=auto_upgrade,
             newest_only=internals_of(applier.machine).retires_commands,
+            declaration=self._code.declaration,
         )
-        #: The cluster and term in which this node has proposed a version, and that version.
-        self._proposed = (b"", 0, 0)
-        #: The protocol version in that proposal.
-        self._proposed_protocol = 0
+        self._proposal: _Proposal | None = None
         self._was_refused = False
-        self._failure: MigrationFailure | None = None
+        self._failure: tuple[MigrationFailure, _Proposal] | None = None
         self._seen_calls: deque[bytes] = deque(maxlen=_MAX_CALLS)
         self.replies: Final[dict[bytes, UpgradeReply | None]] = {}
         """The reply since each call's last `request_upgrade`. The caller removes its entry."""
-        #: The versions and the encoded record that `initial_record` returned last.
-        self._initial = ((0, 0), b"")
+        #: What `initial_record` has chosen from last, and its result.
+        self._initial: tuple[object, bytes] = (None, b"")
+        self._seen_record = applier.machine_record
+        self._has_checked_state = False
+        self._logged_conflict = ""
 
     @property
     def failure(self) -> MigrationFailure | None:
         """This node's last failed migration, until that is tried again or another leader's succeeds."""
-        failure = self._failure
-        return failure if failure and failure.version > self._applier.version else None
+        if self._failure is None:
+            return None
+        failure, proposal = self._failure
+        is_same = structure_of(proposal.previous) == structure_of(self._applier.machine_record)
+        return failure if is_same else None
+
+    def _pending(self, view: View) -> _Proposal | None:
+        proposal = self._proposal
+        if proposal is None or proposal.previous != self._applier.machine_record:
+            return None
+        is_own = (proposal.cluster_id, proposal.term) == (view.cluster_id, view.term)
+        return proposal if view.is_leader and is_own else None
 
     def pending_version(self, view: View) -> int | None:
         """Return the version that this node is putting in force as the leader."""
-        cluster_id, term, version = self._proposed
-        is_own = view.is_leader and (cluster_id, term) == (view.cluster_id, view.term)
-        return version if is_own and version > self._applier.version else None
+        proposal = self._pending(view)
+        version = proposal.record.version if proposal else 0
+        return version if version > self._applier.version else None
 
     def initial_record(self) -> bytes:
         """Return the record for a new cluster: the newest versions that all bonded peers implement."""
-        version = min([self._code.version, *(bond.machine.version for bond in self._bonds)])
-        versions = version, self.protocol.common_to(self._bonds)
-        if versions != self._initial[0]:
-            self._initial = (versions, self._code.payload(*versions))
+        bonds = [bond for bond in self._bonds if not bond.awaits_declaration]
+        version = min([self._code.version, *(bond.machine.version for bond in bonds)])
+        protocol = self.protocol.common_to(bonds)
+        declared = [bond.declaration for bond in bonds if bond.declaration is not None]
+        if (choice := (version, protocol, declared)) != self._initial[0]:
+            record = with_protocol(self._first_record(version, protocol, declared), protocol)
+            self._initial = choice, machine_record_codec.encode(record)
         return self._initial[1]
+
+    def _first_record(
+        self, version: int, protocol: int, declared: list[MachineRecord]
+    ) -> MachineRecord:
+        """A group may start during a rollout. Older code could not join it with this code's schema."""
+        code, may_pin = self._code, protocol >= PROTOCOL_0_11
+        if code.declaration is None or not may_pin:
+            return code.successor(None, version, may_pin=False)
+        if version == code.version and all(each == code.declaration for each in declared):
+            return code.declaration
+        candidates = [each for each in (code.declaration, *declared) if each.version == version]
+        if not candidates:
+            return code.successor(None, version, may_pin=True)
+        # If none fits, this node stops. Its own record of that version would not limit what it stores.
+        fitting = [each for each in candidates if not describe_refusals(code.compare(each))]
+        return max(fitting or candidates, key=lambda each: _count_additions(code.compare(each)))
 
     def _status(self) -> tuple[bytes, int]:
         """Return the cluster id, if its log confirms this node's schema, and the version in force."""
-        view, applier = self._port.view, self._applier
-        if view is None or applier.mismatch or not applier.code.describes(applier.machine_record):
+        view, applier, code = self._port.view, self._applier, self._code
+        record = applier.machine_record
+        if view is None or applier.mismatch or not code.describes(record):
             return b"", applier.version
-        return view.cluster_id, applier.version
+        is_same = record.schema == code.schemas[record.version - 1] and not code.has_changes(record)
+        return view.cluster_id if is_same or code.declaration is None else b"", applier.version
 
     def require_compatible(self, view: View) -> None:
         """Raise `GroupMismatch` if the log or a peer has shown that this code does not fit."""
-        if self._applier.mismatch and 0 < view.catch_up_index <= self._applier.applied:
-            raise self._applier.mismatch
+        applier = self._applier
+        if 0 < view.catch_up_index <= applier.applied:
+            if applier.mismatch:
+                raise applier.mismatch
+            # Only at the start: a leader with other code must not be able to stop this node.
+            if not self._has_checked_state and not applier.is_suspended:
+                self._has_checked_state = True
+                self._code.require_state(applier.machine_record)
         if view.cluster_id:
             self.schemas.require_agreement(view.cluster_id)
             return
         # Check before this node joins a cluster whose log it could not apply.
         for bond in self._bonds:
-            self._code.require_version(bond.machine.in_force, f"on peer {bond.remote.short}")
+            peer, where = bond.machine, f"on peer {bond.remote.short}"
+            self._code.require_version(peer.in_force, where)
+            in_force = (
+                bond.declaration if peer.cluster_id and peer.in_force == peer.version else None
+            )
+            if in_force is not None and (mismatch := self._code.require(in_force, where)):
+                raise mismatch
+
+    def on_applied(self, first: int) -> None:
+        """Act at once if the entries from ``first`` on hold a record, or complete the catch-up.
+
+        The node then neither comes online nor runs a command with a schema that is about to change.
+        """
+        view, applier = self._port.view, self._applier
+        seen, self._seen_record = self._seen_record, applier.machine_record
+        if view is None:
+            return
+        if seen is not applier.machine_record or first <= view.catch_up_index <= applier.applied:
+            self.require_compatible(view)
+            self.poll()
 
     def members(self, view: View) -> dict[PeerId, MachineInfo | None]:
         """Return what each member and this node implement. It is None for a member without a bond."""
         members: dict[PeerId, MachineInfo | None] = {}
         for member in view.configuration.members:
             bond = self._bonds.get(member.replica.peer)
-            info = None if bond is None or bond.is_terminated else bond.machine
-            members[PeerId.from_bytes(member.replica.peer)] = info
+            is_known = bond is not None and not (bond.is_terminated or bond.awaits_declaration)
+            members[PeerId.from_bytes(member.replica.peer)] = (
+                bond.machine if bond and is_known else None
+            )
         return {**members, self._port.peer: self._own}
+
+    def rollout(self, view: View) -> Rollout:
+        """Return the schemas that the members' code declares, as far as they are connected."""
+        declared: dict[PeerId, MachineRecord | None] = {}
+        for peer, info in self.members(view).items():
+            if info is not None:
+                bond = self._bonds.get(peer)
+                declared[peer] = bond.declaration if bond else self._code.declaration
+        return Rollout(self._code, self._applier.machine_record, declared)
+
+    def pending_changes(self) -> list[SchemaChange]:
+        """Return the additions of this node's code that are not in force."""
+        code, record = self._code, self._applier.machine_record
+        is_ahead = code.describes(record) and (
+            code.version > record.version or code.has_changes(record)
+        )
+        changes = code.compare(record) if is_ahead and code.declaration is not None else []
+        return [each for each in changes if each.verdict is Verdict.ADDITION]
 
     def target(self, view: View) -> int:
         """Return the version that `Group.upgrade` must reach. It may be in force already."""
         in_force, members = self._applier.version, self.members(view)
         versions = {peer: info.version if info else None for peer, info in members.items()}
         known = [version for version in versions.values() if version is not None]
-        if max(known) <= in_force:
+        rollout = self.rollout(view)
+        if max(known) <= in_force and not rollout.has_changes:
             return in_force
-        lagging = {peer: each for peer, each in versions.items() if (each or 0) <= in_force}
-        if not lagging:
-            return min(known)
-        listed = ", ".join(
+        oldest = in_force + (max(known) > in_force)
+        lagging = {peer: each for peer, each in versions.items() if (each or 0) < oldest}
+        obstacles = ", ".join(
             f"{peer.short} " + (f"runs version {version}" if version else "is not connected")
             for peer, version in lagging.items()
         )
+        if not (obstacles := obstacles or rollout.describe_obstacles()):
+            return min(known)
+        subject = f"version {in_force}" if max(known) > in_force else "the recorded schema"
         raise VersionNotInForce(
-            f"version {in_force} stays in force, because {listed}. Start those members with the "
-            "new code, or remove them from the group"
+            f"{subject} stays in force, because {obstacles}. Start every member with the "
+            "new code, or remove those that cannot run it"
         )
+
+    def has_reached(self, version: int) -> bool:
+        """Return True if a version is in force, with all that this node's code adds to it."""
+        record = self._applier.machine_record
+        return record.version >= version and not self._code.has_changes(record)
 
     def is_current(self, view: View) -> bool:
         """Return True if this node leads, and no record that it has not applied can be in its log."""
-        cluster_id, term, version = self._proposed
-        is_pending = (cluster_id, term) == (view.cluster_id, view.term) and (
-            version > self._applier.version
-            or self._proposed_protocol > self._applier.protocol
-            or not self._is_recorded()
-        )
         is_caught_up = 0 < view.catch_up_index <= self._applier.applied
         is_running = view.is_leader and view.bootstrapped and self._applier.is_readable
-        return is_running and is_caught_up and not is_pending
-
-    def _is_recorded(self) -> bool:
-        return not self._code.can_complete(self._applier.machine_record)
+        return is_running and is_caught_up and self._pending(view) is None
 
     def check_forwarded(self, payloads: Sequence[bytes]) -> None:
         """At the leader, raise `CodecError` for a command that is certainly too new.
@@ -270,66 +367,112 @@ class Activation:
             refusal = f"{failure.reason}. The log of {leader} has the traceback. Deploy a fix"
         else:
             self.poll(is_requested=True)
-        is_underway = self.pending_version(view) is not None
+        is_underway = self._pending(view) is not None
         return UpgradeReply(call, self._applier.version, is_underway, refusal)
 
     def poll(self, *, is_requested: bool = False) -> None:
         """At the leader, append a record if one is due. A request overrides ``auto_upgrade``."""
         view, was_refused, self._was_refused = self._port.view, self._was_refused, False
         # Leave a retry to a later turn, or a leadership transfer would refuse it in a busy loop.
-        if view is None or not view.is_leader or was_refused:
-            return
-        in_force, is_recorded = self._applier.version, self._is_recorded()
-        is_newest = in_force == self._code.version and self.protocol.is_newest
-        if (is_newest and is_recorded) or not self.is_current(view):
-            return
+        if view is not None and not was_refused and self.is_current(view):
+            previous = self._applier.machine_record
+            record = self._due_record(view, is_requested=is_requested)
+            has_failed = self._failure is not None and self._failure[1].record == record
+            if record != previous and not has_failed:
+                self._propose(_Proposal(view.cluster_id, view.term, previous, record, is_requested))
+        self._hold_until_recorded()
+
+    def _due_record(self, view: View, *, is_requested: bool) -> MachineRecord:
+        """Return the record that should be in force. It may be the one that is."""
+        code, record = self._code, self._applier.machine_record
+        is_complete = not code.can_complete(record)
+        is_newest = record.version == code.version and not code.has_changes(record)
+        is_pinned = code.declaration is None or revision_of(record) is not None
         members = self.members(view).values()
         bonded = [info for info in members if info is not None]
-        if len(bonded) < len(members):
-            return
-        version = in_force
-        if is_requested or (not self.failure and all(info.auto_upgrade for info in bonded)):
-            version = max(in_force, min(info.version for info in bonded))
-        protocol = self.protocol.to_record()
-        if version > in_force or not is_recorded:
-            record = self._code.payload(version, protocol)
-        elif protocol > self._applier.protocol:
-            # Code of a later version could not rebuild all that the record in force holds.
-            raised = with_protocol(self._applier.machine_record, protocol)
-            record = machine_record_codec.encode(raised)
-        else:
-            return
-        self._proposed = (view.cluster_id, view.term, version)
-        self._proposed_protocol = protocol
-        self._leader.upgrade(
-            Upgrade(version, record, self._on_refused, self._on_migration_failed, self._confirm)
+        is_settled = is_complete and is_newest and is_pinned and self.protocol.is_newest
+        if is_settled or len(bonded) < len(members):
+            return code.amended(record, may_pin=False)
+        rollout, protocol = self.rollout(view), self.protocol.to_record()
+        self._log_conflict(rollout.describe_conflict())
+        is_wanted = is_requested or (not self.failure and all(it.auto_upgrade for it in bonded))
+        version = (
+            max(record.version, min(it.version for it in bonded)) if is_wanted else record.version
         )
+        may_pin = rollout.may_pin and protocol >= PROTOCOL_0_11
+        adds = is_wanted and may_pin and code.has_changes(record)
+        if rollout.is_unanimous and (version > record.version or adds or not is_complete):
+            record = code.successor(record, version, may_pin=may_pin)
+        else:
+            # Code of a later version could not rebuild all that the record in force holds.
+            record = code.amended(record, may_pin=may_pin)
+        return with_protocol(record, protocol)
+
+    def _log_conflict(self, conflict: str) -> None:
+        if conflict and conflict != self._logged_conflict:
+            log.warning(
+                "%s: no change is recorded until the members agree: %s", self._port.name, conflict
+            )
+        self._logged_conflict = conflict
+
+    def _propose(self, proposal: _Proposal) -> None:
+        self._proposal = proposal
+        try:
+            encoded = machine_record_codec.encode(proposal.record)
+        except FrameTooLarge as cause:
+            error = ApplyError(
+                f"the schema and its defaults are too large for the log: {cause}", index=0
+            )
+            error.__cause__ = cause
+            self._on_migration_failed(error)
+            return
+        callbacks = self._on_refused, self._on_migration_failed, self._confirm
+        self._leader.upgrade(Upgrade(proposal.record.version, encoded, *callbacks))
+
+    def _hold_until_recorded(self) -> None:
+        """Only for additions: a migration to another version may take long, and queries go on meanwhile."""
+        view = self._port.view
+        proposal = None if view is None else self._pending(view)
+        is_same_version = (
+            proposal is not None and proposal.record.version == proposal.previous.version
+        )
+        is_adding = is_same_version and self._code.has_changes(self._applier.machine_record)
+        self._port.publisher.hold(is_held=is_adding)
 
     def _on_migration_failed(self, error: ApplyError) -> None:
-        _, _, version = self._proposed
-        self._proposed = (b"", 0, 0)
+        proposal, self._proposal = self._proposal, None
+        assert proposal is not None
         kind = type(error.__cause__).__name__
-        self._failure = MigrationFailure(version, kind, str(error)[:_MAX_REASON])
+        failure = MigrationFailure(proposal.record.version, kind, str(error)[:_MAX_REASON])
+        self._failure = failure, proposal
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
         log.error(message, self._port.name, error, self._applier.version, exc_info=error.__cause__)
+        self._hold_until_recorded()
 
     def _confirm(self) -> bool:
-        """Return True if every member still runs the proposed version. Otherwise withdraw that."""
-        view = self._port.view
+        """Return True if the members still allow the proposed record. Otherwise withdraw that."""
+        view, proposal = self._port.view, self._proposal
         assert view is not None
-        _, _, version = self._proposed
-        members = self.members(view).items()
-        lagging = [peer.short for peer, info in members if info is None or info.version < version]
-        is_spoken = self.protocol.to_record() >= self._proposed_protocol
-        if lagging or not is_spoken:
-            self._proposed = (b"", 0, 0)
-        if lagging and version > self._applier.version:
+        assert proposal is not None
+        if self._due_record(view, is_requested=proposal.is_requested) == proposal.record:
+            return True
+        self._proposal = None
+        if (version := proposal.record.version) > self._applier.version:
+            members = self.members(view).items()
+            lagging = [peer.short for peer, it in members if it is None or it.version < version]
             message = (
                 "%s: the migration to version %d is discarded. Disconnected or with older code: %s"
             )
-            log.warning(message, self._port.name, version, ", ".join(lagging))
-        return is_spoken and not lagging
+            others = ", ".join(lagging) or self.rollout(view).describe_obstacles()
+            log.warning(message, self._port.name, version, others)
+        return False
 
     def _on_refused(self) -> None:
-        self._proposed = (b"", 0, 0)  # It was not appended, so allow another proposal.
+        self._proposal = None  # It was not appended, so allow another proposal.
         self._was_refused = True
+
+
+def _count_additions(changes: list[SchemaChange]) -> tuple[int, int]:
+    """Count those that end the way back, and then all."""
+    additions = [each for each in changes if each.verdict is Verdict.ADDITION]
+    return sum(each.ends_rollback for each in additions), len(additions)

@@ -18,14 +18,12 @@ from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
     MachineRecord,
     Schema,
-    describe_changed_default,
-    describe_changed_type,
     describe_difference,
     machine_record_codec,
     machine_record_of,
-    with_default_rows,
     with_protocol,
 )
+from mosaik.primitives.schema_change import SchemaChange, addition, needs_mark
 
 
 class MachineCode:
@@ -36,7 +34,6 @@ class MachineCode:
         self._name = type(machine).__name__
         self._signature = bytes(machine.signature())
         self._internals = internals_of(machine)
-        self._types = dict(self._internals.state_types())
         self.version: Final = machine.version
         if type(self.version) is not int or not 1 <= self.version <= MAX_MACHINE_VERSION:
             raise ConfigError(
@@ -58,18 +55,30 @@ class MachineCode:
                 ) from error
 
     def record(self, version: int) -> MachineRecord:
-        defaults = tuple(sorted(self._internals.state_defaults(version).items()))
-        # The code of an earlier version may have narrower types, which this code does not know.
-        types = tuple(self._types.items()) if version == self.version else ()
-        return MachineRecord(version, self._signature, self.schemas[version - 1], defaults, types)
+        """Return the schema of a version, without any default."""
+        return MachineRecord(version, self._signature, self.schemas[version - 1])
 
-    def payload(self, version: int, protocol: int = SUPPORTED.highest) -> bytes:
-        """Return the encoded record of a version, for a group whose members all speak ``protocol``."""
-        record = with_protocol(self.record(version), protocol)
-        return machine_record_codec.encode(with_default_rows(record, self._default_rows(version)))
+    def successor(
+        self, previous: MachineRecord | None, version: int, *, may_pin: bool
+    ) -> MachineRecord:
+        """Return the record that puts this code's schema of a version in force, or starts a group with it.
 
-    def _default_rows(self, version: int) -> dict[str, bytes]:
-        return {}
+        ``may_pin`` says that every member has this release of mosaik, and the same defaults.
+        """
+        return self.record(version)
+
+    def amended(self, record: MachineRecord, *, may_pin: bool) -> MachineRecord:
+        """Return the record in force with the defaults that it lacks. Every member can apply that."""
+        return record
+
+    def has_changes(self, record: MachineRecord) -> bool:
+        """Return True if this code has changes to record, although its version is in force."""
+        return False
+
+    @property
+    def declaration(self) -> MachineRecord | None:
+        """The record with which this code would start a group, if peers may have another schema."""
+        return None
 
     def describes(self, record: MachineRecord) -> bool:
         """Return True if the record has a schema, and it is not that of a machine before a rebind."""
@@ -89,40 +98,31 @@ class MachineCode:
             )
 
     def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
-        """Check that this code has a record's version, with the same schema, state types and defaults.
+        """Raise `GroupMismatch` unless this code fits a record.
 
-        A difference from a version that the code need not fit is returned instead of raised. It counts
-        only if no later record follows.
+        A difference that a later record may resolve is returned instead. It counts only if none follows.
         """
         self.require_version(record.version, where)
-        mismatch = self._compare(record, where) if self.describes(record) else None
-        if mismatch is not None and self._must_fit(record.version):
-            raise mismatch
-        return mismatch
-
-    def _must_fit(self, version: int) -> bool:
-        return True  # A replay runs the commands of every version.
-
-    def _has_schema(self, version: int) -> bool:
-        return bool(self.schemas[version - 1])
-
-    def _describe_misfit(self, record: MachineRecord) -> str:
-        """Return how the state of a record differs from this code's, besides its types and defaults."""
-        return ""
-
-    def _compare(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         schema = self.schemas[record.version - 1]
-        if self._has_schema(record.version) and record.schema != schema:
+        if self.describes(record) and schema and record.schema != schema:
             difference = describe_difference(schema, record.schema, where)
-            return GroupMismatch.at(record.version, difference)
-        name, defaults = self._name, self._internals.state_defaults(record.version)
-        change = describe_changed_type(name, self._types, record.types)
-        change = change or self._describe_misfit(record)
-        change = change or describe_changed_default(name, defaults, record.defaults)
-        return GroupMismatch(change) if change else None
+            raise GroupMismatch.at(record.version, difference)
+        return None
+
+    def compare(self, record: MachineRecord) -> list[SchemaChange]:
+        """Return how this code differs from a record. `require` refuses it if a change needs a mark."""
+        try:
+            self.require(record, "in the log")
+        except GroupMismatch as error:
+            text, _, advice = str(error).partition(". ")
+            return [needs_mark(text, advice)]
+        return [addition(f"version {self.version}")] if self.version > record.version else []
+
+    def require_state(self, record: MachineRecord) -> None:
+        """Raise `GroupMismatch` if the state, which is up to date, needs something that this code lacks."""
 
     def enforce(self, record: MachineRecord) -> None:
-        """Limit what commands write to the record that is now in force, if the machine can."""
+        """Read and write the state as the record that is now in force says, if the machine can."""
 
     def migrate(self, old: int, new: int, index: int) -> None:
         for version in range(old + 1, new + 1):

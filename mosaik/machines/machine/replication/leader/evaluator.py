@@ -273,9 +273,7 @@ class Evaluator:
         migration = self._migration
         upgrade = self._upgrade or self._version_in_force()
         if migration is None:
-            self._migration = Migration(
-                self._runner, self._applier, position, upgrade.version, upgrade.record
-            )
+            self._migration = Migration(self._runner, self._applier, position, upgrade.record)
             self._spawn(self._migration.run)
             return None
         if len(migration.entries) <= 1:

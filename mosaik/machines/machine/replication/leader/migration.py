@@ -13,24 +13,22 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import encode_part
 from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.primitives.position import Cursor
 
 
 class Migration:
-    """The migration of the applied state to ``version``, whose encoded `MachineRecord` is ``record``.
+    """The migration of the applied state to an encoded `MachineRecord`.
 
     Once it `has_run`, it has an `error` or the `entries` that remain to be appended.
     """
 
-    def __init__(
-        self, runner: Runner, applier: Applier, position: Position, version: int, record: bytes
-    ) -> None:
+    def __init__(self, runner: Runner, applier: Applier, position: Position, record: bytes) -> None:
         self._runner = runner
         self._isolation = applier.isolation
         self._draft = runner.fork()
         cursor = Cursor(position.term, position.index)
         self._context = applier.context_at(position.time_ms)._replace(cursor=cursor, checksum=0)
-        self._version = version
         self._record = record
         self._budget = Budget()
         self.entries: deque[tuple[EntryKind, bytes]] = deque()
@@ -40,8 +38,9 @@ class Migration:
     def run(self) -> None:
         """Call the hooks. It blocks, and does not raise."""
         try:
+            record = machine_record_codec.decode(self._record)
             parts = self._isolation.run(
-                self._runner.prepare, self._draft, self._context, self._version, self._budget
+                self._runner.prepare, self._draft, self._context, record, self._budget
             )
         except BaseException as error:  # noqa: BLE001 - application code may raise anything
             self.error = error

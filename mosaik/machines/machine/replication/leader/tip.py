@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from mosaik.consensus import Position
-from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
+from mosaik.errors import AdditionNotInForce, CodecError, CommandFailed, VersionNotInForce
 from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.columns import Commands
@@ -19,7 +19,6 @@ from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandSt
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.protocol.calls import text_of
 from mosaik.machines.protocol.state_machine import ApplyContext
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import EFFECTS_OVERHEAD, SESSION_OVERHEAD, with_effects
 
@@ -72,7 +71,6 @@ class Tip(Executor):
         self._slow = slow
         self._on_failed = on_failed
         self._allows = allows
-        self._decode = Codec[Any](machine.command_type, strict=True).decode
         self._draft = runner.fork()
         self._forked_at = applier.applied_bytes
         self.index = applier.applied
@@ -97,6 +95,7 @@ class Tip(Executor):
         self._budget = Budget(election_timeout)  # Less than a slice precedes the last command.
         self._election_timeout = election_timeout
         self._size = 0
+        payloads = self._runner.commands.with_earliest_keys(payloads)
         count = len(payloads)
         times_ms = [position.time_ms] * count
         chunk = Commands(position.index, position.term, payloads, [0] * count, times_ms)
@@ -132,9 +131,14 @@ class Tip(Executor):
             (run.session, run.sequence + at) for run in self._runs for at in range(run.count)
         )
         for command, context in zip(commands, self._contexts(entries), strict=True):
-            effects, logged, _ = isolated(self._run, command, context, next(numbers, None))
+            effects, logged, error = isolated(self._run, command, context, next(numbers, None))
             if self._key and effects.status is CommandStatus.FAILED:
                 logged = self._leave_key_unused(effects) or logged
+            if self._key and isinstance(error, AdditionNotInForce):
+                # A member may run mosaik 0.10, which leaves the key of only this status unused.
+                effects, logged, _ = _without_changes(
+                    CommandStatus.TOO_NEW, text_of(error).encode()
+                )
             self._effects[context.cursor.index] = logged
             self._size += len(logged)
             if effects.status is CommandStatus.TOO_NEW:
@@ -157,7 +161,10 @@ class Tip(Executor):
         """Run a command. ``number`` is its session and sequence number, or None."""
         started = time.perf_counter()
         try:
-            command = self._decode(payload)
+            command = self._runner.commands.admit(payload)
+        except AdditionNotInForce as error:
+            encoded = self._sessions.codec.encode(error)
+            return _without_changes(CommandStatus.FAILED, encoded)._replace(error=error)
         except CodecError as error:  # A validator may have changed its mind since the submission.
             failure = CommandFailed(f"CodecError: {text_of(error)}")
             return _without_changes(CommandStatus.FAILED, self._sessions.codec.encode(failure))
@@ -171,7 +178,11 @@ class Tip(Executor):
         has_stalled = time.perf_counter() - started > self._election_timeout / 2
         if identity is not None and (has_stalled or self._budget.is_exhausted):
             self._remember_slow(identity)
-        if evaluated.effects.status is CommandStatus.FAILED and evaluated.error is not None:
+        # A rollout is no bug, but a timer has no caller that would learn of the delay.
+        is_early = (
+            isinstance(evaluated.error, AdditionNotInForce) and type(command) is not FireTimer
+        )
+        if evaluated.error is not None and not is_early:
             self._on_failed(context.cursor.index, command, evaluated.error)
         return evaluated
 

@@ -1,0 +1,117 @@
+"""`Rollout`: the schemas that the members' code declares, compared with each other and with the log."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.machine_record import (
+    ATTRIBUTE_DEFAULT,
+    FIELD_DEFAULT,
+    MachineRecord,
+    revision_of,
+    structure_of,
+)
+from mosaik.primitives.schema_change import Verdict
+
+_MAX_NAMED: Final = 3
+
+
+class Rollout:
+    """The declarations of the connected members, this node among them, while ``record`` is in force.
+
+    A member declares nothing if it runs mosaik 0.10 or a plain `StateMachine`.
+    """
+
+    def __init__(
+        self,
+        code: MachineCode,
+        record: MachineRecord,
+        declared: Mapping[PeerId, MachineRecord | None],
+    ) -> None:
+        self._code = code
+        self._record = record
+        self._silent = [peer for peer, each in declared.items() if each is None]
+        self._declared = {peer: each for peer, each in declared.items() if each is not None}
+        self._structures = {peer: structure_of(each) for peer, each in self._declared.items()}
+
+    @property
+    def is_unanimous(self) -> bool:
+        """True if all that declare a schema declare the same one, apart from its defaults."""
+        return len({*self._structures.values()}) <= 1
+
+    @property
+    def may_pin(self) -> bool:
+        """True if every member reads rows with the record's defaults, or would with this code's."""
+        return not self._silent and not self._differing_defaults()
+
+    @property
+    def has_changes(self) -> bool:
+        """True if some member has a change that is not recorded."""
+        return self._code.has_changes(self._record) or not self.is_unanimous
+
+    def _differing_defaults(self) -> list[str]:
+        """Name the defaults on which the members differ, unless the log has fixed them."""
+        if revision_of(self._record) is not None:
+            return []
+        first: dict[str, str] = {}
+        items = [item for each in self._declared.values() for item in each.defaults]
+        names = {name for name, value in items if first.setdefault(name, value) != value}
+        return sorted({name.lstrip(ATTRIBUTE_DEFAULT + FIELD_DEFAULT + ":") for name in names})
+
+    def describe_obstacles(self) -> str:
+        """Say which members keep this node's changes from being recorded, or return ""."""
+        if not self.is_unanimous:
+            return self._describe_differences()
+        if not self._code.has_changes(self._record):
+            return ""
+        if self._silent:
+            return ", ".join(f"{peer.short} runs mosaik 0.10" for peer in self._silent)
+        return self.describe_conflict()
+
+    def describe_conflict(self) -> str:
+        """Describe a difference that is more than a rollout in progress, or return ""."""
+        if len({*self._structures.values()} - {structure_of(self._record)}) > 1:
+            return self._describe_differences()
+        if names := self._differing_defaults() if self.is_unanimous else []:
+            return f"the members have different defaults for {', '.join(names[:_MAX_NAMED])}"
+        return ""
+
+    def _describe_differences(self) -> str:
+        own = self._code.declaration
+        assert own is not None
+        by_structure: dict[object, list[PeerId]] = {}
+        for peer, structure in self._structures.items():
+            by_structure.setdefault(structure, []).append(peer)
+        like_own = by_structure.pop(structure_of(own), [])
+        text = "; ".join(map(self._describe_members, [*by_structure.values()][:_MAX_NAMED]))
+        if like_own and structure_of(own) == structure_of(self._record):
+            # The others differ because they are ahead, so it is these that a rollout waits for.
+            verb = "has" if len(like_own) == 1 else "have"
+            return f"{_names(like_own)} still {verb} the code in force, but {text}"
+        return text
+
+    def _describe_members(self, peers: list[PeerId]) -> str:
+        """Say how members that declare one schema differ from this node."""
+        declared = self._declared[peers[0]]
+        s = "s" if len(peers) == 1 else ""
+        if declared.version != self._code.version:
+            return f"{_names(peers)} run{s} version {declared.version}"
+        changes = self._code.compare(declared)
+        lacking = [each.text for each in changes if each.verdict is Verdict.ADDITION]
+        # The comparison takes what only the member has for something that this code has removed.
+        others = [each.text.partition(" was ")[0] for each in changes if each.text not in lacking]
+        others = [each for each in others if not each.startswith("default of ")]
+        parts = [
+            f"{verb} {', '.join(names[:_MAX_NAMED]):.300}"
+            for verb, names in ((f"lack{s}", lacking), (f"differ{s} in", others))
+            if names
+        ]
+        return f"{_names(peers)} {' and '.join(parts) or f'declare{s} another schema'}"
+
+
+def _names(peers: list[PeerId]) -> str:
+    names = sorted(peer.short for peer in peers)
+    if len(names) > _MAX_NAMED + 1:
+        names[_MAX_NAMED:] = [f"{len(names) - _MAX_NAMED} others"]
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

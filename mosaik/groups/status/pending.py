@@ -1,0 +1,27 @@
+"""The additions of this node's code that are not in force, and what they wait for."""
+
+from typing import Final
+
+from mosaik.consensus import View
+from mosaik.groups.runtime.lifecycle import RunningGroup
+
+_MAX_CHANGES: Final = 100
+_MAX_TEXT: Final = 300
+
+
+def describe_pending(running: RunningGroup, view: View) -> tuple[tuple[str, ...], str]:
+    """Return the `pending_changes` and the `pending_reason` of a `GroupReport`."""
+    if not view.bootstrapped or not running.host.applier.is_readable:
+        return (), ""
+    activation = running.host.activation
+    changes = tuple(f"{it!s:.{_MAX_TEXT}}" for it in activation.pending_changes()[:_MAX_CHANGES])
+    rollout = activation.rollout(view)
+    if not changes and not rollout.has_changes:
+        return (), ""
+    members = activation.members(view)
+    reasons = [f"{peer.short} is not connected" for peer, info in members.items() if info is None]
+    if obstacles := rollout.describe_obstacles():
+        reasons.append(obstacles)
+    if not reasons and not all(info and info.auto_upgrade for info in members.values()):
+        reasons.append("auto_upgrade is off; run `mosaik upgrade`")
+    return changes, "; ".join(reasons)

@@ -1,0 +1,38 @@
+"""`Defaults`: what rows mean where they leave something out.
+
+An attribute without rows has its default, and so has a field that a stored record lacks. If that were the
+default in the code, an edit would change the state. So the log records it, and the code's default applies
+only to new groups and to the values that commands create.
+"""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
+
+from mosaik.primitives.encoding.records import RecordField
+
+
+class Defaults(NamedTuple):
+    """The defaults of one record, as values of this code's classes. Any other is that of the code.
+
+    Attributes:
+        fields: By class and name.
+        unrecorded: The attributes whose defaults are too large for the record. They always have rows.
+        lost: Those of them whose default is another in this code. Only mosaik 0.10 can remove their rows.
+        former_names: Those of `Classes`. Rows need them just as they need the defaults.
+    """
+
+    attributes: Mapping[str, Any] = MappingProxyType({})
+    fields: Mapping[tuple[Any, str], Any] = MappingProxyType({})
+    unrecorded: frozenset[str] = frozenset()
+    lost: frozenset[str] = frozenset()
+    former_names: Mapping[Any, tuple[str, str]] = MappingProxyType({})
+
+    def of_field(self, cls: Any, field: RecordField) -> Any:
+        """Return a field's default, or raise `TypeError` if it has no fixed one."""
+        key = cls, field.name
+        return self.fields[key] if key in self.fields else field.fixed_default()
+
+
+#: The defaults without a record.
+OF_CODE: Final = Defaults()

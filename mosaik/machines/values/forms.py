@@ -1,0 +1,191 @@
+"""Read a record that another kind of class has written.
+
+Theory of operation
+-------------------
+A record is its name and its fields, but its saved parts also show the *form* of the class that wrote it. A
+Pydantic model adds three parts of its own, and an instance may have attributes that are not fields.
+
+`convert` translates through the simplest form, which has one part for each attribute. A model's extra fields
+and private attributes become attributes, and become what they were when a model reads them again. Only
+`model_fields_set` has no counterpart, so a model counts every saved field as set.
+
+An attribute for which the reading class has no room is never dropped: the read fails. `find_obstacle`
+predicts that at the start, as far as the earlier class showed which attributes its instances get.
+"""
+
+# This module inspects arbitrary classes, whose members no type checker knows.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
+import dis
+from collections.abc import Iterator
+from enum import EnumType
+from functools import lru_cache
+from inspect import getattr_static, isfunction
+from itertools import pairwise
+from types import MemberDescriptorType
+from typing import Any, Final
+
+from msgspec import NODEFAULT
+
+from mosaik.machines.values.shapes import (
+    ATOMS,
+    EXTRA,
+    FIELDS_SET,
+    PRIVATE,
+    Names,
+    Shape,
+    Split,
+    UnsupportedValue,
+    shape_of,
+)
+from mosaik.primitives.encoding.annotations import annotations_within
+from mosaik.primitives.encoding.records import fields_of, is_model, is_record
+from mosaik.primitives.encoding.wire_type import allows_extra
+
+#: The words of a form that are not the names of attributes.
+_ANY_ATTRIBUTE, _ENUM_VALUES = "+extra", "+use_enum_values"
+_INITIALIZERS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
+
+
+def is_foreign(shape: Shape, names: Names) -> bool:
+    """Return True if a record's parts need `convert` before its class can be built from them."""
+    if is_model(shape.cls):
+        return FIELDS_SET not in names or (EXTRA in names) == shape.cls.__pydantic_root_model__
+    return FIELDS_SET in names or not all(map(shape.holds, names))
+
+
+def convert(shape: Shape, saved: dict[str, Any], *, may_drop: bool) -> dict[str, Any]:
+    """Return a record's parts in the form of its class.
+
+    Raise `UnsupportedValue` for an attribute that has no room, unless `may_drop`.
+    """
+    cls = shape.cls
+    parts = {name: it for name, it in saved.items() if name not in (FIELDS_SET, EXTRA, PRIVATE)}
+    for name, part in (*(saved.get(EXTRA) or {}).items(), *(saved.get(PRIVATE) or {}).items()):
+        if parts.setdefault(name, part) is not part and not may_drop:
+            raise UnsupportedValue(
+                f"a {cls.__name__} was saved with two values for {name[:100]!r}, of which one is an "
+                "extra field. Restore the model, and remove that one in migrate()"
+            )
+    if is_model(cls):
+        return _as_model(cls, parts, saved.get(FIELDS_SET))
+    for name in () if may_drop else parts:
+        if not shape.holds(name):
+            raise UnsupportedValue(_describe_no_room(cls, name))
+    return {name: part for name, part in parts.items() if shape.holds(name)}
+
+
+def _as_model(cls: Any, parts: dict[str, Any], fields_set: Names | None) -> dict[str, Any]:
+    private = {name: parts.pop(name) for name in cls.__private_attributes__ if name in parts}
+    others = [name for name in parts if name not in cls.model_fields and name[:1] != "_"]
+    extra = {name: parts.pop(name) for name in others} if allows_extra(cls) else None
+    if fields_set is None:
+        fields_set = (*(name for name in parts if name in cls.model_fields), *(extra or ()))
+    parts[FIELDS_SET] = fields_set
+    if not cls.__pydantic_root_model__:
+        parts[EXTRA] = extra
+    if private or not cls.__pydantic_root_model__:
+        parts[PRIVATE] = private or None
+    return parts
+
+
+def in_field_order(shape: Shape, parts: dict[str, Any]) -> Split:
+    """Return a record's parts in the order in which a new instance has them."""
+    order = dict.fromkeys([*(each.name for each in fields_of(shape.cls)), *parts])
+    names = tuple(name for name in order if name in parts)
+    return names, [parts[name] for name in names]
+
+
+def is_left_to_class(cls: Any, name: str) -> bool:
+    """Return True for a field that the class computes, or whose default there cannot be saved."""
+    found = getattr_static(cls, name, None)
+    if type(found) in ATOMS or isinstance(found, MemberDescriptorType) or issubclass(cls, tuple):
+        return False
+    return hasattr(type(found), "__get__") or shape_of(found.__class__) is None
+
+
+@lru_cache(maxsize=1024)
+def class_defaults(cls: Any) -> dict[str, Any]:
+    """Return the values that an instance takes from its class for the fields that it lacks.
+
+    A dataclass leaves a default with `init=False` there, and msgspec one that it did not decode.
+    """
+    names = (it.name for it in fields_of(cls) if not is_left_to_class(cls, it.name))
+    found = {name: getattr_static(cls, name, NODEFAULT) for name in names}
+    return {
+        name: default
+        for name, default in found.items()
+        if default is not NODEFAULT and not hasattr(type(default), "__get__")
+    }
+
+
+def describe_form(cls: Any) -> str:
+    """Describe what a class's instances hold besides their fields. For most classes, that is ""."""
+    if not is_record(cls) or (shape := shape_of(cls)) is None:
+        return ""
+    words = {name for name in _assigned_attributes(cls) if _is_saved(shape, name)}
+    if is_model(cls):
+        words.update(cls.__private_attributes__)
+        if allows_extra(cls):
+            words.add(_ANY_ATTRIBUTE)
+        if cls.model_config.get("use_enum_values") and _has_enum(cls):
+            words.add(_ENUM_VALUES)
+    return " ".join(sorted(words - {each.name for each in fields_of(cls)}))
+
+
+def find_obstacle(recorded_form: str, cls: Any) -> str:
+    """Say why a class cannot read the records of one with a form, and what to do, or return ""."""
+    if not is_record(cls) or (shape := shape_of(cls)) is None:
+        return ""
+    for word in recorded_form.split():
+        if word == _ENUM_VALUES:
+            if not is_model(cls) and _has_enum(cls):
+                return (
+                    f"{cls.__name__} was a model with use_enum_values, so its stored records hold values "
+                    "in place of enum members. Keep it a model, or copy the records to a class with "
+                    "another name in migrate()"
+                )
+        elif word == _ANY_ATTRIBUTE:
+            if not shape.holds(word):
+                return (
+                    f"{cls.__name__} was a model with extra='allow', and now has no room for the extra "
+                    "fields of its stored records. Use a model, or a class without slots"
+                )
+        elif not shape.holds(word):
+            return _describe_no_room(cls, word)
+    return ""
+
+
+def _describe_no_room(cls: Any, name: str) -> str:
+    return (
+        f"{cls.__name__} has no room for the attribute {name[:100]!r}, with which it was stored. "
+        "Declare that as a field with a default, or use a model or a class without slots"
+    )
+
+
+def _is_saved(shape: Shape, name: str) -> bool:
+    """Return True if an assignment to this attribute gives a record a part of that name."""
+    is_property = isinstance(getattr_static(shape.cls, name, None), property)
+    return shape.holds(name) and name in shape.ordered((name,)) and not is_property
+
+
+def _has_enum(cls: Any) -> bool:
+    return any(isinstance(part, EnumType) for _, part in annotations_within(cls))
+
+
+def _assigned_attributes(cls: Any) -> Iterator[str]:
+    """Yield each `x` of `self.x = ...` and `object.__setattr__(self, "x", ...)` in the initializers."""
+    methods = (vars(base).get(name) for base in cls.__mro__ for name in _INITIALIZERS)
+    for code in (each.__code__ for each in methods if isfunction(each)):
+        steps = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
+        for load, step in pairwise(steps):
+            # From Python 3.13 on, one instruction may load two variables.
+            loaded = load.argval[-1:] if type(load.argval) is tuple else (load.argval,)
+            is_variable = "LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF"
+            if not is_variable or loaded != code.co_varnames[:1]:
+                continue
+            is_named = step.opname == "LOAD_CONST" and "__setattr__" in code.co_names
+            is_assigned = is_named or step.opname == "STORE_ATTR"
+            name = step.argval if type(step.argval) is str else ""
+            if is_assigned and name.isidentifier() and not name.startswith("__"):
+                yield name

@@ -1,0 +1,124 @@
+"""The calls of one code, as a receiver with another schema takes them.
+
+Theory of operation
+-------------------
+A receiver is a member, for a client; the leader, for a member; and the record in force, for the leader. An
+`Adapter` removes the parts that the receiver lacks if they have their default, and names any other such part.
+
+An idempotency key comes with a fingerprint of its command, which the group compares with that of the first
+use. Older code knows no added part, so the fingerprint is that of the command without the added parts that
+have their default. Whoever knows that a part was added, and finds it at its default, computes it again.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import cached_property, partial
+from typing import Any, Final, NamedTuple
+
+from blake3 import blake3
+
+from mosaik.errors import CodecError
+from mosaik.primitives.calls.defaults import call_defaults
+from mosaik.primitives.calls.editor import Editor, Edits
+from mosaik.primitives.calls.tree import Pairs, Part, Record, tree_of
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
+
+
+def fingerprint_of(canonical: bytes) -> bytes:
+    """Return the hash of a command that follows the hash of its idempotency key."""
+    return blake3(canonical).digest(FINGERPRINT_SIZE)
+
+
+class Calls(NamedTuple):
+    """The commands or the queries that a `Machine` declares. ``kind`` is "command" or "query"."""
+
+    machine: str
+    kind: str
+    union: Any
+    schema: Callable[[int], Mapping[str, str]]
+
+    def adapter(self, version: int, receiver: Mapping[str, str]) -> "Adapter | None":
+        """Return the adapter from a version to the receiver's schema, or None if they are equal."""
+        return None if self.schema(version) == receiver else Adapter(self, version, receiver)
+
+
+class Adapter:
+    """Adapts the calls of one version to a receiver.
+
+    ``added`` has the defaults that the receiver has recorded for its added parts, by path. Such a part need
+    not be in force.
+    """
+
+    def __init__(
+        self,
+        calls: Calls,
+        version: int,
+        receiver: Mapping[str, str],
+        added: Mapping[str, bytes] = {},
+    ) -> None:
+        self._calls = calls
+        own, other = tree_of(calls.schema(version)), tree_of(receiver)
+        pairs = Pairs(other, own)
+        new = [*pairs.new_fields()]
+        defaults = call_defaults(calls.union, version, {part.path for part in new}, added)
+        omit = {part: defaults[part.path] for part in new if part.path in defaults}
+        #: The parts that older senders leave out, with the value that this stands for.
+        self.implied: Final = {
+            ours: value
+            for theirs, ours in pairs.parts
+            if not ours.default and (value := theirs.omitted or added.get(theirs.path))
+        } | {part: value for part, value in omit.items() if part.path in added}
+        lacking: set[Part | Record] = {
+            it for it in own.calls.values() if it.path not in other.calls
+        }
+        edits = Edits(
+            # The receiver may have another default for what has `Since` only here.
+            fill={
+                it: it.omitted for theirs, it in pairs.parts if it.omitted and not theirs.default
+            },
+            omit=omit,
+            plain={ours for theirs, ours in pairs.records if ours.is_model and not theirs.is_model},
+            lacking=lacking.union(new),
+            narrower={
+                ours: theirs for theirs, ours in pairs.parts if theirs.members < ours.members
+            },
+        )
+        editor = partial(Editor, calls.machine, calls.kind, own)
+        self._strict = editor(edits)
+        self._lenient = editor(edits._replace(lacking=(), narrower={}))
+        self._to_earliest = editor(Edits(omit=omit | self.implied))
+
+    @cached_property
+    def _codec(self) -> Codec[Any]:
+        return Codec(self._calls.union)
+
+    def adapt(self, call: bytes) -> bytes:
+        """Return a call in the receiver's terms, or raise `Lacking`."""
+        return self._strict.apply(call)
+
+    def adapt_key(
+        self, key: bytes, call: bytes, complete: Callable[[bytes], bytes] = bytes
+    ) -> bytes:
+        """Return the `SessionHeader.key` that older code has for a command.
+
+        ``complete`` gives the command the parts that its sender has left out.
+        """
+        with suppress(
+            Exception
+        ):  # `__post_init__` may store anything. The key then stays as it is.
+            if key and self._to_earliest.apply(call) is not call:
+                command = self._codec.decode(complete(call))
+                canonical = self._codec.encode_canonical(command, keep_unset=True)
+                return key[:KEY_SIZE] + fingerprint_of(self._to_earliest.apply(canonical))
+        return key
+
+    def adapt_payload(self, payload: bytes) -> bytes:
+        """Do `adapt` and `adapt_key` behind any header, but keep what the receiver will refuse."""
+        try:
+            header, call = unwrap(payload)
+            adapted = call and self._lenient.apply(call)
+        except CodecError:
+            return payload
+        key = b"" if header is None else header.key
+        return payload[: len(payload) - len(call) - len(key)] + self.adapt_key(key, call) + adapted

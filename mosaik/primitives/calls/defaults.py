@@ -1,0 +1,101 @@
+"""The defaults of the arguments and fields that a call may lack."""
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Any
+
+from msgspec import UNSET
+
+from mosaik.errors import CodecError
+from mosaik.primitives.calls.tree import Pairs, tree_of
+from mosaik.primitives.encoding.annotations import union_members
+from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.encoding.records import fields_of
+from mosaik.primitives.encoding.schema import described_fields
+from mosaik.primitives.encoding.wire_type import EXTRA_FIELDS, extended
+
+
+def call_defaults(
+    call_type: Any,
+    version: int,
+    paths: Collection[str] | None = None,
+    recorded: Mapping[str, bytes] = {},
+) -> dict[str, bytes]:
+    """Return the encoded defaults within a call, or a union of calls, by their paths in the schema.
+
+    A default that varies, or is not of its type, is left out. Only the factories of ``paths`` are called.
+    A ``recorded`` default replaces that of the code. It must be of the declared type, because it may stem
+    from a release that was rolled back.
+    """
+    defaults: dict[str, bytes] = {}
+    for call in union_members(call_type) if paths is None or paths else ():
+        for path, (cls, name) in described_fields(call, version).items():
+            if (paths is None or path in paths) and (default := _encoded_default(cls, name)):
+                is_recorded = path in recorded and _is_of_field(recorded[path], cls, name)
+                defaults[path] = recorded[path] if is_recorded else default
+    return defaults
+
+
+def _is_of_field(encoded: bytes, cls: Any, name: str) -> bool:
+    for field in fields_of(cls):
+        if field.name == name:
+            with suppress(CodecError):
+                Codec[Any](extended(field.annotation)).decode(encoded)
+                return True
+    return False
+
+
+def _encoded_default(cls: Any, name: str) -> bytes:
+    if name == EXTRA_FIELDS:
+        return Codec[Any](Any).encode({})
+    for field in fields_of(cls):
+        if field.name == name and field.default is not UNSET:
+            with suppress(TypeError, CodecError):
+                default = field.fixed_default()
+                codec = Codec[Any](extended(field.annotation))
+                # Decoding gives the value as a command sees it, such as 0.0 for a float that is written as 0.
+                return codec.encode_canonical(codec.decode(codec.encode(default)), keep_zones=True)
+    return b""
+
+
+def optional_paths(call_type: Any, version: int) -> set[str]:
+    """Return the paths that have any default. It calls no factory."""
+    return {
+        path
+        for call in union_members(call_type)
+        for path, (cls, name) in described_fields(call, version).items()
+        if not any(it.name == name and not it.has_default for it in fields_of(cls))
+    }
+
+
+def added_paths(recorded: Mapping[str, str], code: Mapping[str, str]) -> set[str]:
+    """Return the paths of the arguments and fields that ``code`` adds to the calls of ``recorded``."""
+    return {part.path for part in Pairs(tree_of(recorded), tree_of(code)).new_fields()}
+
+
+def added_defaults(
+    call_type: Any, version: int, pairs: Pairs, earlier: Mapping[str, bytes]
+) -> dict[str, bytes]:
+    """Return the defaults of the unmarked parts that only the second tree has. ``earlier`` ones are kept."""
+    paths = {part.path for part in pairs.new_fields() if part.since == 1}
+    return call_defaults(call_type, version, paths, earlier)
+
+
+def omissible_defaults(
+    call_type: Any,
+    version: int,
+    recorded: Mapping[str, str],
+    code: Mapping[str, str],
+    earlier: Mapping[str, bytes],
+) -> dict[str, bytes]:
+    """Return the defaults of what timers and older callers may lack once ``code`` replaces ``recorded``.
+
+    That is the new parts, those that have lost their `Since`, and the ``earlier`` ones, whose paths may have
+    changed. ``code`` is the schema of ``call_type`` in ``version``. It holds the default of a `Since` itself.
+    """
+    pairs = Pairs(tree_of(recorded), tree_of(code))
+    defaults = added_defaults(call_type, version, pairs, earlier)
+    for old, new in pairs.parts:
+        if default := earlier.get(old.path) or (not new.default and old.omitted):
+            defaults[new.path] = default
+    return defaults

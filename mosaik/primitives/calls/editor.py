@@ -1,0 +1,236 @@
+"""`Editor`, which adds and removes the optional parts of encoded calls.
+
+It works on MessagePack and a `Tree`, so it needs no class and runs no code of the application. It takes apart
+only what leads to an edit, and keeps the bytes and the order of all the rest. A call from which an added
+part was removed is thus exactly the call that the earlier code encodes.
+"""
+
+import json
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.msgpack import Ext, decode, encode
+
+from mosaik.errors import CodecError
+from mosaik.primitives.calls.names import name_in
+from mosaik.primitives.calls.tree import Part, Record, Tree
+from mosaik.primitives.encoding.canonical import container_header
+from mosaik.primitives.encoding.codec import split_encoded
+from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
+
+#: The kinds in a schema whose values are decoded from MessagePack as each class.
+_KINDS: Final[dict[type, set[str]]] = {
+    bool: {"bool"},
+    int: {"int", "float"},
+    float: {"float"},
+    str: {"str", "datetime", "date", "time", "duration", "uuid", "decimal"},
+    bytes: {"bytes", "digest", "registered"},
+    datetime: {"datetime"},
+    Ext: {"ext"},
+    list: {"array", "set", "tuple"},
+    dict: {"map"},
+}
+
+
+class Lacking(Exception):
+    """A call needs what the other schema lacks. The message names that."""
+
+
+class Edits(NamedTuple):
+    """What to do with the calls of one tree.
+
+    Attributes:
+        fill: The value that a part gets if it is missing.
+        omit: The value with which a part is removed.
+        plain: The records that lose the list of a model's unset fields.
+        lacking: The calls, and the parts that were not removed, which raise `Lacking`.
+        narrower: For a part, one with fewer members. A value of another member raises `Lacking`.
+    """
+
+    fill: Mapping[Part, bytes] = {}
+    omit: Mapping[Part, bytes] = {}
+    plain: Collection[Record] = ()
+    lacking: Collection[Part | Record] = ()
+    narrower: Mapping[Part, Part] = {}
+
+
+class Editor:
+    """Applies `Edits` to the calls of a machine."""
+
+    def __init__(self, machine: str, kind: str, tree: Tree, edits: Edits) -> None:
+        self._machine = machine
+        self._kind = kind
+        self._edits = edits
+        self._relevant = _leading_to(tree, {*chain(*edits)})
+        self._calls = {name: it for name, it in tree.calls.items() if it in self._relevant}
+
+    def apply(self, call: bytes) -> bytes:
+        """Return the edited call, or ``call`` itself if it stays. Raise `Lacking` or `CodecError`."""
+        if not self._calls:
+            return call
+        try:
+            if (record := self._calls.get(name_in(call))) is None:
+                return call
+            if record in self._edits.lacking:
+                raise Lacking(f"the {self._kind} {self._machine}.{record.path}")
+            edited = self._record(record, split_encoded(call)[1] or [])
+        except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
+            raise CodecError(f"not a {self._kind} of {self._machine}: {error}") from error
+        return call if edited == call else edited
+
+    def _part(self, part: Part, value: Any) -> Any:
+        if part not in self._relevant:
+            return value
+        is_map, items = split_encoded(value)
+        record = None if items is None else _record_of(part, is_map, items)
+        other = self._edits.narrower.get(part)
+        if other is not None and (member := _find_new_member(part, other, record, value)):
+            what = "None in the type" if member == "null" else f"the member {member:.100}"
+            raise Lacking(f"{what} of {part.describe(self._machine)}")
+        if items is None:
+            return value
+        if record is not None:
+            return self._record(record, items) if record in self._relevant else value
+        edited: list[Any] = []
+        for at, item in enumerate(items):
+            step = ("key", "value")[at % 2] if is_map else "item"
+            inner = part.items.get(step) or part.items.get(str(at))
+            edited.append(item if inner is None else self._part(inner, item))
+        return _joined(edited, is_map=is_map)
+
+    def _record(self, record: Record, items: list[Any]) -> bytes:
+        edits, is_array = self._edits, record.layout.is_array
+        keys = range(len(items)) if is_array else map(decode, items[::2])
+        values: dict[Any, Any] = dict(zip(keys, items if is_array else items[1::2], strict=True))
+        fields = [(key, part) for key, part in record.keyed_fields if part in self._relevant]
+        given = {*values}
+        # An array can only gain and lose its last item.
+        for key, part in fields:
+            if part in edits.fill and (not is_array or key == len(values)):
+                values.setdefault(key, edits.fill[part])
+            if key in values:
+                values[key] = self._part(part, values[key])
+        for key, part in reversed(fields):
+            if key not in values:
+                continue
+            if (not is_array or key == len(values) - 1) and self._is_omitted(part, values[key]):
+                del values[key]
+            elif part in edits.lacking:
+                raise Lacking(f"the {part.noun} {part.describe(self._machine)}")
+        if record in edits.plain:
+            values.pop(UNSET_FIELDS, None)
+        elif record.is_model and given != values.keys():
+            unset = [it for it in decode(values.pop(UNSET_FIELDS, b"\x90")) if it in values]
+            if unset := unset + [it for it in values if it not in given]:
+                values[UNSET_FIELDS] = encode(unset)
+        if is_array:
+            return _joined([*values.values()], is_map=False)
+        return _joined([it for key in values for it in (encode(key), values[key])], is_map=True)
+
+    def _is_omitted(self, part: Part, value: Any) -> bool:
+        default = self._edits.omit.get(part)
+        # The default's own class may have gained parts.
+        return default is not None and _is_same(part, value, self._part(part, default))
+
+
+def _leading_to(tree: Tree, edited: set[Part | Record]) -> set[Part | Record]:
+    """Return the edited parts and records, and those that contain one."""
+    owners: dict[Part | Record, list[Part | Record]] = {}
+    everything: list[Part | Record] = [*tree.records, *tree.parts.values()]
+    for owner in everything if edited else ():
+        for child in _children(owner):
+            owners.setdefault(child, []).append(owner)
+    found = latest = edited
+    while latest:
+        latest = {owner for each in latest for owner in owners.get(each, ())} - found
+        found = found | latest
+    return found
+
+
+def _children(owner: Part | Record) -> Iterator[Part | Record]:
+    if isinstance(owner, Record):
+        return iter(owner.fields.values())
+    return chain(owner.items.values(), owner.records.values())
+
+
+def _joined(items: list[Any], *, is_map: bool) -> bytes:
+    if is_map:
+        return container_header(0x80, 0xDE, len(items) // 2) + b"".join(items)
+    return container_header(0x90, 0xDC, len(items)) + b"".join(items)
+
+
+def _record_of(part: Part, is_map: bool, items: list[Any]) -> Record | None:
+    """Return the member of a union that a map or an array is, unless that is a container."""
+    for (is_array, tag_field, tag), record in part.records.items():
+        if is_array == is_map:
+            continue
+        if tag is None:
+            return record
+        if is_array and items and decode(items[0]) == tag:
+            return record
+        if is_map and (tag_field, tag) in (
+            (tag_field, decode(value))
+            for key, value in zip(items[::2], items[1::2], strict=True)
+            if decode(key) == tag_field
+        ):
+            return record
+    return None
+
+
+def _find_new_member(part: Part, other: Part, record: Record | None, encoded: Any) -> str:
+    """Name the member of ``part`` that a value belongs to, if ``other`` has none that takes it."""
+    if record is not None:
+        return "" if record.layout in other.records else str(record.layout)
+    is_map, items = split_encoded(encoded)
+    value: Any = decode(encoded) if items is None else {} if is_map else []
+    kinds, added = _KINDS.get(value.__class__, set()), part.labels - other.labels
+    has_text_form = any(label.startswith("text(") for label in other.labels)
+    if not has_text_form and not kinds.isdisjoint(map(_kind_of, other.labels)):
+        return ""
+    with suppress(TypeError):  # It is no constant.
+        if (constant := json.dumps(value)) in part.labels:
+            return constant if constant in added else ""
+    if value.__class__ is int and value & _flags(added) & ~_flags(other.labels):
+        return f"flag {value}"
+    return min((label for label in added if _kind_of(label) in kinds), default="")
+
+
+def _kind_of(label: str) -> str:
+    return label.partition("{")[0].partition(" ")[0]
+
+
+def _flags(labels: set[str]) -> int:
+    bits = 0
+    for label in labels:
+        if label.startswith("flag "):
+            bits |= int(label.removeprefix("flag "))
+    return bits
+
+
+def _is_same(part: Part | None, one: Any, other: Any) -> bool:
+    """Compare encoded values, whatever the order of their sets and maps. 1 is 1.0, but not True."""
+    if bytes(one) == bytes(other):
+        return True
+    (is_map, ours), (is_other_map, theirs) = split_encoded(one), split_encoded(other)
+    if ours is None and theirs is None:
+        first, second = decode(one), decode(other)
+        return {type(first), type(second)} == {int, float} and bool(first == second)
+    if ours is None or theirs is None or is_map != is_other_map or len(ours) != len(theirs):
+        return False
+    if not is_map and part is not None and "set" in map(_kind_of, part.labels):
+        return sorted(map(bytes, ours)) == sorted(map(bytes, theirs))
+    if not is_map:
+        return all(
+            _is_same(part and part.items.get("item"), *it) for it in zip(ours, theirs, strict=True)
+        )
+    record = part and _record_of(part, is_map, ours)
+    values = dict(zip(map(bytes, theirs[::2]), theirs[1::2], strict=True))
+    for key, value in zip(ours[::2], ours[1::2], strict=True):
+        inner = record.fields.get(decode(key)) if record else part and part.items.get("value")
+        if bytes(key) not in values or not _is_same(inner, value, values[bytes(key)]):
+            return False
+    return True

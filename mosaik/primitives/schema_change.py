@@ -1,0 +1,57 @@
+"""`SchemaChange`: one difference between the code of a `Machine` and the schema that is recorded."""
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+_MAX_LISTED: Final = 5
+_MAX_TEXT: Final = 1000
+
+
+class Verdict(StrEnum):
+    """What a change needs before it can be deployed."""
+
+    #: Nothing.
+    FREE = "free"
+    #: Nothing, but it can be used only once every member has it.
+    ADDITION = "addition"
+    #: Another edit, such as a version and a mark. A node refuses the code.
+    NEEDS_MARK = "needs mark"
+
+
+class SchemaChange(NamedTuple):
+    """A change in the application's words.
+
+    Attributes:
+        text: What has changed, such as "field Order.note" or "field Order.fax was removed".
+        advice: For `Verdict.NEEDS_MARK`, what to write instead. Otherwise a warning, or "".
+        ends_rollback: Whether the earlier code is refused once the change is recorded.
+    """
+
+    verdict: Verdict
+    text: str
+    advice: str = ""
+    ends_rollback: bool = False
+
+    def __str__(self) -> str:
+        text = f"{self.text} (ends the way back)" if self.ends_rollback else self.text
+        return f"{text}. {self.advice}" if self.advice else text
+
+
+def addition(text: str, *, ends_rollback: bool = True) -> SchemaChange:
+    """Return an addition."""
+    return SchemaChange(Verdict.ADDITION, text, ends_rollback=ends_rollback)
+
+
+def needs_mark(text: str, advice: str) -> SchemaChange:
+    """Return a change that a node refuses."""
+    return SchemaChange(Verdict.NEEDS_MARK, text, advice)
+
+
+def describe_refusals(changes: Iterable[SchemaChange]) -> str:
+    """List the first few changes that a node refuses, each on a line with its remedy, or return ""."""
+    refused = [f"{each!s:.{_MAX_TEXT}}" for each in changes if each.verdict is Verdict.NEEDS_MARK]
+    if len(refused) > _MAX_LISTED:
+        rest = f"`mosaik schema check` lists {len(refused) - _MAX_LISTED} more"
+        refused = [*refused[:_MAX_LISTED], rest]
+    return ".\n".join(refused)

@@ -1,0 +1,76 @@
+"""Releases of one application, each made by editing the text of its module."""
+
+import sys
+import types
+from itertools import count
+from typing import Any
+
+from mosaik.testing import MachineHarness
+
+SOURCE = """
+from collections import deque
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import Enum
+from typing import Annotated
+from uuid import UUID, uuid4
+from mosaik import Machine, Retired, Since, command, query
+
+class Plan(Enum):
+    FREE = (0, 1)
+    PRO = (20, 10)
+
+@dataclass
+class Order:
+    cents: int
+
+class Shop(Machine, name="shop"):
+    limit: int = 10
+    orders: dict[str, Order] = {}
+
+    @command
+    def run(self, statement: str) -> None:
+        exec(statement)
+
+    @query
+    def read(self, expression: str) -> str:
+        return repr(eval(expression))
+"""
+
+Edit = tuple[str, str]
+_numbers = count()
+
+
+def field(line: str) -> Edit:
+    return "    cents: int\n", f"    cents: int\n    {line}\n"
+
+
+def attribute(line: str) -> Edit:
+    return "    orders: dict", f"    {line}\n    orders: dict"
+
+
+def method(name: str) -> Edit:
+    return "    @query\n", f"    @command\n    def {name}(self) -> None: ...\n\n    @query\n"
+
+
+def version(number: int) -> Edit:
+    return 'name="shop"', f'name="shop", version={number}'
+
+
+def release(*edits: Edit) -> Any:
+    """Return the machine's class after some replacements."""
+    source = SOURCE
+    for old, new in edits:
+        assert old in source
+        source = source.replace(old, new)
+    module = types.ModuleType(f"shop{next(_numbers)}")
+    sys.modules[module.__name__] = module  # Annotations are resolved there.
+    exec(source, vars(module))
+    return module.Shop
+
+
+def unpinned(factory: Any) -> MachineHarness[Any, Any, Any]:
+    """Return a harness whose record is as mosaik 0.10 wrote it."""
+    harness: MachineHarness[Any, Any, Any] = MachineHarness(factory)
+    harness._put_in_force(harness._code.successor(None, harness.version, may_pin=False))
+    return harness

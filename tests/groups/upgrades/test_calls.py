@@ -1,0 +1,287 @@
+"""The calls of members and clients while three members move to code with unmarked changes."""
+
+import asyncio
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from mosaik import IdempotencyConflict, Unknown
+from mosaik.errors import AdditionNotInForce, CodecError, GroupMismatch, VersionNotInForce
+from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
+from mosaik.groups.runtime.requests.command_codec import CommandCodec
+from mosaik.testing import MachineHarness
+from tests.client.processes import ClientProcess, Clients, with_clients
+from tests.coordination.cluster import Cluster
+from tests.groups.upgrades.shop import EDITS, SOURCE
+from tests.primitives.calls.support import release
+from tests.simulation.world.node import SimNode
+
+OLD, NEW = release(SOURCE), release(SOURCE, *EDITS)
+URGENT = release(SOURCE, *EDITS, ("urgent: bool = False", "urgent: bool = True"))
+PLAIN = release(SOURCE, ("class Request(BaseModel)", "@dataclass\nclass Request"))
+
+
+class Rollout:
+    """A group that starts with one release. Its members keep their places in ``nodes``."""
+
+    def __init__(self, cluster: Cluster, clients: Clients, next_release: list[Any]) -> None:
+        self.cluster, self._clients, self._next_release = cluster, clients, next_release
+        self.nodes = [cluster.leader, *cluster.followers]
+
+    def deploy(self, module: Any, *nodes: SimNode, leader: SimNode | None = None) -> None:
+        cluster, self._next_release[0] = self.cluster, module
+        for node in nodes:
+            cluster.restart(node)
+            cluster.run_for(2)
+        if leader is not None and (current := cluster.leader) is not leader:
+            cluster.run(current, cluster.group(current).transfer_leadership(leader.peer_id))
+            cluster.run_for(0.5)
+        assert leader in (None, cluster.leader)
+
+    def client(self, module: Any) -> ClientProcess:
+        return self._clients.new(self.cluster.leader, machine=module.Shop)
+
+    def execute(
+        self, caller: SimNode | ClientProcess, *commands: Any, key: str | None = None
+    ) -> list[Any]:
+        """Submit commands together, and return the result or the error of each."""
+
+        async def run(target: Any) -> list[Any]:
+            pending = [target.execute(each, idempotency_key=key) for each in commands]
+            outcomes = await asyncio.gather(*pending, return_exceptions=True)
+            return [getattr(each, "result", each) for each in outcomes]
+
+        if isinstance(caller, ClientProcess):
+            return caller.run(run)
+        return self.cluster.run(caller, run(self.cluster.group(caller)))
+
+    def calls(self) -> Any:
+        return self.client(OLD).run(lambda client: client.query(OLD.Shop.everything()))
+
+
+@contextmanager
+def rollout(first: Any = OLD) -> Generator[Rollout]:
+    next_release = [first]
+    with with_clients(lambda: next_release[0].Shop()) as (cluster, clients):
+        yield Rollout(cluster, clients, next_release)
+
+
+def assert_refused(outcome: object, name: str) -> None:
+    assert isinstance(outcome, AdditionNotInForce), outcome
+    assert name in str(outcome)
+
+
+@pytest.mark.parametrize("is_leader_new", [False, True])
+def test_only_the_calls_that_need_an_addition_wait_for_every_member(is_leader_new: bool) -> None:
+    early = {
+        "urgent": NEW.put("x", urgent=True),
+        "note": NEW.Shop.put(NEW.Request(name="x", note="?")),
+        "gift": NEW.put("x", kind="gift"),
+        "empty": NEW.Shop.empty(),
+    }
+    with rollout() as group:
+        old, new, other = group.nodes
+        group.deploy(NEW, new, other, leader=other if is_leader_new else old)
+        for caller in (new, group.client(NEW)):
+            first, *refused, last = group.execute(
+                caller, NEW.put("a"), *early.values(), NEW.put("b")
+            )
+            assert (first, last) == ("a", "b")
+            for name, outcome in zip(early, refused, strict=True):
+                assert_refused(outcome, name)
+            assert_refused(group.execute(caller, early["urgent"], key="kept")[0], "urgent")
+        assert group.execute(old, OLD.put("c")) == ["c"]
+        counters = group.cluster.group(group.cluster.leader)._running.activity.counters
+        assert counters.commands_failed == 0
+
+        group.deploy(NEW, old)
+        assert group.execute(new, early["urgent"], key="kept") == ["x!"]
+        assert group.calls() == ["a", "b", "a", "b", "c", "x!"]
+
+
+def test_refused_call_keeps_its_key_while_a_member_may_run_the_previous_release(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with rollout() as group:
+        old, new, _ = group.nodes
+        group.deploy(NEW, new, leader=new)
+        with monkeypatch.context() as patch:
+            patch.setattr(GroupProtocol, "allows", Mock(return_value=False))
+            group.deploy(NEW, new, leader=new)
+            (refused,) = group.execute(new, NEW.put("x", urgent=True), key="kept")
+            assert isinstance(refused, VersionNotInForce)
+            assert group.execute(old, OLD.put("y"), key="kept") == ["y"]
+
+
+def test_retry_matches_its_key_whichever_release_sends_and_leads() -> None:
+    keys: list[str] = []
+
+    def use_every_key(*callers: tuple[Any, SimNode | ClientProcess]) -> None:
+        for module, caller in callers:
+            keys.append(str(len(keys)))
+            for key in keys:
+                assert group.execute(caller, module.put(key), key=key) == [key]
+
+    with rollout() as group:
+        old, new, other = group.nodes
+        clients = (OLD, group.client(OLD)), (NEW, group.client(NEW))
+        use_every_key((OLD, old), *clients)
+        group.deploy(NEW, new, other, leader=old)
+        use_every_key((NEW, new), (OLD, old), *clients)
+        group.deploy(NEW, leader=new)
+        use_every_key((NEW, new), (NEW, other), (OLD, old), *clients)
+        group.deploy(NEW, old, leader=new)
+        use_every_key((NEW, new), (NEW, old), *clients)
+        (other_call,) = group.execute(new, NEW.put("0", urgent=True), key="0")
+        assert isinstance(other_call, IdempotencyConflict)
+        assert group.calls() == keys
+
+
+@pytest.mark.slow
+def test_old_client_and_old_timer_keep_the_recorded_default_after_it_is_edited() -> None:
+    with rollout() as group:
+        client = group.client(OLD)
+        group.execute(client, OLD.Shop.later("timer", False))
+        group.deploy(NEW, *group.nodes)
+        group.deploy(URGENT, *group.nodes)
+        assert group.execute(client, OLD.put("old"), key="old") == ["old"]
+        assert group.execute(group.nodes[0], URGENT.put("old", urgent=False), key="old") == ["old"]
+        assert group.execute(group.nodes[0], URGENT.put("new")) == ["new!"]
+        group.cluster.run_for(60)
+        assert group.calls() == ["old", "new!", "timer"]
+
+
+def test_timer_of_a_new_leader_fires_on_an_old_one() -> None:
+    with rollout() as group:
+        old, new, _ = group.nodes
+        group.deploy(NEW, new, leader=new)
+        _, refused = group.execute(new, NEW.Shop.later("a", False), NEW.Shop.later("b", True))
+        assert_refused(refused, "it schedules the argument Shop.put(urgent)")
+        group.deploy(OLD, leader=old)
+        group.cluster.run_for(60)
+        assert group.calls() == ["a"]
+
+
+def test_removed_command_is_refused_without_an_effect() -> None:
+    with rollout() as group:
+        old, new, _ = group.nodes
+        group.deploy(NEW, new, leader=new)
+        for caller in (old, group.client(OLD)):
+            first, refused, last = group.execute(
+                caller, OLD.put("a"), OLD.Shop.clear(), OLD.put("b")
+            )
+            assert_refused(refused, "update the caller")
+            assert (first, last) == ("a", "b")
+        assert group.calls() == ["a", "b"] * 2
+
+
+@pytest.mark.parametrize(("first", "second"), [(OLD, PLAIN), (PLAIN, OLD)])
+def test_calls_and_timers_survive_a_change_between_model_and_dataclass(
+    first: Any, second: Any
+) -> None:
+    with rollout(first) as group:
+        old, new, other = group.nodes
+        client = group.client(first)
+        group.execute(client, first.Shop.later("timer", False))
+        for leader in (old, new):
+            group.deploy(second, new, leader=leader)
+            assert group.execute(old, first.put("a")) + group.execute(new, second.put("b")) == [
+                "a",
+                "b",
+            ]
+        group.deploy(second, old, other)
+        assert group.execute(client, first.put("c")) == ["c"]
+        group.cluster.run_for(60)
+        assert group.calls()[-1] == "timer"
+
+
+def test_client_queries_older_and_newer_members() -> None:
+    with rollout() as group:
+        old, new = group.client(OLD), group.client(NEW)
+        assert new.run(lambda client: client.query(NEW.Shop.everything())) == []
+        with pytest.raises(VersionNotInForce, match=r"lacks the argument Shop.everything\(start\)"):
+            new.run(lambda client: client.query(NEW.Shop.everything(1)))
+        with pytest.raises(VersionNotInForce, match=r"lacks the query Shop\.count"):
+            new.run(lambda client: client.query(NEW.Shop.count()))
+        group.deploy(NEW, *group.nodes)
+        assert new.run(lambda client: client.query(NEW.Shop.count())) == 0
+        assert old.run(lambda client: client.query(OLD.Shop.speed())) == Unknown("", "fast")
+
+
+@pytest.mark.parametrize("edit", [("size: int", "size: str"), ("size: int = 1", "who: str")])
+def test_client_and_member_with_incompatible_commands_refuse_each_other(
+    edit: tuple[str, str],
+) -> None:
+    required = ("size: int = 1", "size: int = 1\n    who: str")
+    for members, client in ((OLD, release(SOURCE, edit)), (release(SOURCE, required), OLD)):
+        with rollout(members) as group, pytest.raises(GroupMismatch, match=r"put\.request\."):
+            group.client(client).run(lambda client: client.connect())
+
+
+def test_leader_refuses_a_forwarded_batch_only_if_it_is_malformed() -> None:
+    codec = CommandCodec(OLD.Shop())
+    (newer,) = CommandCodec(NEW.Shop()).encode([NEW.put("x", urgent=True)])
+    codec.check_forwarded([newer])
+    with pytest.raises(CodecError):
+        codec.check_all([newer])  # from a client
+    start = b"\x82\xa1@\xa3put\xa1x"
+    oversized = start + b"\xc6" + (5 << 20).to_bytes(4) + bytes(5 << 20)
+    for payload in (newer[:-1], b"\x80", b"\x01", start + b"\x91" * 500 + b"\x01", oversized):
+        with pytest.raises(CodecError):
+            codec.check_forwarded([newer, payload])
+
+
+def test_harness_judges_a_call_as_the_leader_does() -> None:
+    harness: Any = MachineHarness(OLD.Shop)
+    harness.execute(OLD.Shop.later("timer", False))
+    harness.restart(NEW.Shop, rollout=True)
+    with pytest.raises(AdditionNotInForce, match=r"it needs the argument Shop.put\(urgent\)"):
+        harness.execute(NEW.put("x", urgent=True))
+    harness.upgrade()
+    harness.restart(URGENT.Shop)
+    harness.execute(URGENT.put("x"))
+    harness.advance(60)
+    assert harness.query(URGENT.Shop.everything()) == ["x!", "timer"]
+
+
+def test_timer_keeps_an_argument_whose_default_is_edited_before_it_is_in_force() -> None:
+    harness: Any = MachineHarness(OLD.Shop)
+    harness.restart(NEW.Shop, rollout=True)
+    harness.execute(NEW.Shop.later("early", False))
+    harness.advance(30)
+    harness.execute(NEW.Shop.later("late", False))
+    harness.restart(URGENT.Shop, rollout=True)
+    with pytest.raises(AdditionNotInForce, match="urgent"):
+        harness.execute(URGENT.put("x"))
+    harness.execute(URGENT.put("x", urgent=False))
+    harness.advance(30)
+    harness.upgrade()
+    harness.advance(60)
+    assert harness.query(URGENT.Shop.everything()) == ["x", "early", "late"]
+
+
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_default_of_an_abandoned_argument_binds_no_later_one(is_rolled_back: bool) -> None:
+    harness: Any = MachineHarness(OLD.Shop)
+    harness.execute(OLD.Shop.later("timer", False))
+    harness.restart(NEW.Shop, rollout=True)
+    if is_rolled_back:
+        harness.restart(OLD.Shop)
+    other = URGENT if is_rolled_back else release(SOURCE, *EDITS, ("bool = False", "str = 'yes'"))
+    harness.restart(other.Shop)
+    harness.advance(60)
+    assert harness.query(other.Shop.everything()) == ["timer!"]
+
+
+def test_retry_matches_its_key_at_a_leader_that_lacks_the_command() -> None:
+    with rollout() as group:
+        group.deploy(NEW, *group.nodes)
+        caller, leader, _ = group.nodes
+        assert group.execute(caller, NEW.put("a"), key="k") == ["a"]
+        group.deploy(
+            release(SOURCE, *EDITS, ("def put(self", "def add(self")), leader, leader=leader
+        )
+        assert group.execute(caller, NEW.put("a"), key="k") == ["a"]

@@ -1,0 +1,163 @@
+"""Additions and edited defaults, together with the operations on a group and the kinds of its members."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from mosaik import Operator
+from mosaik.admin.rebind import rebind_store
+from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
+from mosaik.groups.bonds.quiescence import Quiescence
+from mosaik.groups.config import Observer
+from tests.groups.runtime.snapshots.harness import force_new_cluster, running
+from tests.groups.upgrades.releases import attribute, field, method, release
+from tests.groups.upgrades.support import Node, Nodes
+from tests.groups.upgrades.test_additions import NOTED, OLD, STORE_NOTE, lead, read, revision, run
+from tests.waiting import until
+
+FIRST = release(method("refund"))
+ADDED = release(field("note: str = 'none'"), attribute("sold: int = 1"))
+EDITS = field("note: str = 'other'"), attribute("sold: int = 2"), ("int = 10", "int = 20")
+EDITED, RENAMED = release(*EDITS), release(*EDITS, ('name="shop"', 'name="store"'))
+STATE = "self.limit, self.sold, self.orders['a'].note"
+
+
+async def write_history(node: Path, backup: Path, *, is_pruned: bool = False) -> tuple[int, int]:
+    """Run three releases. Return an index before the record of the addition, and one after it."""
+    async with running(node, FIRST(), keep=1) as group:
+        await group.execute(FIRST.run("self.orders['a'] = Order(1)"))
+        await group.execute(FIRST.refund())
+        before = group.applied
+    async with running(node, ADDED(), keep=1) as group:
+        await group.execute(ADDED.run("self.orders['b'] = Order(2)"))
+        after = group.applied
+    async with running(node, EDITED(), keep=1) as group:
+        await group.execute(EDITED.run("self.orders['c'] = Order(3)"))
+        if is_pruned:
+            await group.snapshot()
+        await group.backup(backup, history=not is_pruned)
+    return before, after
+
+
+async def state_of(node: Path, code: Any) -> str:
+    async with running(node, code()) as group:
+        await group.execute(code.run("self.orders['d'] = Order(4, 'gift')"))
+        state: str = await group.query(code.read(STATE))
+        return state
+
+
+async def rebind(node: Path, code: Any) -> None:
+    async with running(node.with_name("other"), code()) as group:
+        assert group._running.opened is not None
+        identity = group._running.opened.identity
+    async with running(node, EDITED()) as group:
+        identity = replace(identity, peer=group._running.node.peer)
+    rebind_store("sqlite", node, identity, code())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_pruned", [False, True])
+@pytest.mark.parametrize("tool", ["restore", "recover", "rebind"])
+async def test_tool_keeps_the_recorded_defaults(tmp_path: Path, tool: str, is_pruned: bool) -> None:
+    node, backup = tmp_path / "node", tmp_path / "backup"
+    await write_history(node, backup, is_pruned=is_pruned)
+    if tool == "restore":
+        node = tmp_path / "restored"
+        await Operator.restore(backup, "sqlite", data_dir=node, new_cluster=True)
+    elif tool == "recover":
+        force_new_cluster(node)
+    else:
+        await rebind(node, RENAMED)
+    for _ in range(2):  # The first start may write another record.
+        assert await state_of(node, RENAMED if tool == "rebind" else EDITED) == "(10, 1, 'none')"
+
+
+@pytest.mark.slow
+async def test_restore_to_a_point_has_the_defaults_that_were_recorded_then(tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    points = await write_history(tmp_path / "node", backup)
+    for point, state in zip(points, ["(10, 2, 'other')", "(10, 1, 'none')"], strict=True):
+        node = tmp_path / str(point)
+        await Operator.restore(backup, "sqlite", data_dir=node, new_cluster=True, until=point)
+        assert await state_of(node, EDITED) == state
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_pruned", [False, True])
+async def test_rebind_refuses_a_machine_that_lacks_stored_state(
+    tmp_path: Path, is_pruned: bool
+) -> None:
+    node = tmp_path / "node"
+    await write_history(node, tmp_path / "backup", is_pruned=is_pruned)
+    with pytest.raises(ConfigError, match=r"cannot rebind.*Shop\.sold was removed"):
+        await rebind(node, release(method("refund"), ('name="shop"', 'name="store"')))
+
+
+def returns_true(_: object) -> bool:
+    return True
+
+
+async def quiescent(*members: Node) -> None:
+    await until(lambda: all(it.group._running._driver._quiescence.is_quiescent for it in members))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", [{"leadership": Observer()}, {}], ids=["observer", "learner"])
+async def test_member_without_a_vote_blocks_the_record_and_is_named(
+    nodes: Nodes, role: dict[str, Any]
+) -> None:
+    (voter,) = await nodes.form(OLD(), **({} if role else {"max_voters": 1}))
+    other = await nodes.add()
+    await other.start(OLD(), **role).when().online()
+    await until(lambda: len(voter.group._running.view.configuration.members) == 2)
+    await voter.restart(NOTED())
+    await lead(voter, nodes)
+    with pytest.raises(VersionNotInForce, match=rf"{other.peer.short} lacks field Order\.note"):
+        await voter.group.upgrade()
+    with pytest.raises(VersionNotInForce):
+        await run(voter, STORE_NOTE)
+    await other.restart(NOTED(), **role)
+    await until(lambda: revision(other) == 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_quiescent_group_records_an_addition_once_no_member_lacks_it(
+    nodes: Nodes, is_removed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Quiescence, "_is_worthwhile", returns_true)  # As with several groups.
+    first, second, last = await nodes.form(NOTED(), NOTED(), OLD())
+    await lead(first, nodes)
+    await quiescent(*nodes)
+    assert revision(first) == 0
+    if is_removed:
+        await last.group.close()
+        await first.group.remove(last.peer)
+    else:
+        await last.restart(NOTED())
+    await until(lambda: revision(first) == revision(second) == 1)
+
+
+async def test_node_that_lacks_an_addition_is_refused_before_it_is_a_member(nodes: Nodes) -> None:
+    (member,) = await nodes.form(OLD())
+    await member.restart(NOTED())
+    last = member.group.log_position
+    error = await (await nodes.add()).failure(OLD())
+    assert isinstance(error, GroupMismatch)
+    assert "Order.note" in str(error)
+    assert member.group.log_position == last
+
+
+async def test_safe_mode_records_no_addition(nodes: Nodes) -> None:
+    (node,) = await nodes.form(OLD())
+    await run(node, "self.orders['a'] = Order(1)")
+    await node.restart(NOTED(), safe_mode=True)
+    assert await read(node, "self.orders['a'].note") == "''"
+    with pytest.raises(VersionNotInForce, match="safe mode"):
+        await node.group.upgrade()
+    assert revision(node) == 0
+    await node.restart(OLD())

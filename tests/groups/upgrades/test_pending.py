@@ -1,0 +1,46 @@
+"""What the status says while the members of a group run different releases."""
+
+import pytest
+
+from mosaik.errors import VersionNotInForce
+from mosaik.groups.status import GroupReport
+from tests.groups.upgrades.releases import field, release
+from tests.groups.upgrades.support import Node, Nodes
+from tests.waiting import until
+
+
+async def report_once_connected(node: Node, count: int) -> GroupReport:
+    running = node.group._running
+    await node.group.when().online()
+    await until(lambda: running.view is not None and _count_known(node) == count)
+    return await node.group.inspect()
+
+
+def _count_known(node: Node) -> int:
+    running = node.group._running
+    assert running.view is not None
+    return sum(each is not None for each in running.host.activation.members(running.view).values())
+
+
+async def test_report_names_the_members_for_which_an_addition_waits(nodes: Nodes) -> None:
+    old, new = release(), release(field("note: str = ''"))
+    first, second, third = await nodes.form(old(), old(), old())
+    await first.restart(new())
+    report = await report_once_connected(first, 3)
+    assert report.pending_changes == ("field Order.note (ends the way back)",)
+    waited_for = sorted(each.peer.short for each in (second, third))
+    assert report.pending_reason == f"{' and '.join(waited_for)} lack field Order.note"
+    assert "schemas_differ" not in [each.code for each in report.problems]
+
+    report = await report_once_connected(second, 3)
+    assert report.pending_changes == ()
+    assert report.pending_reason == (
+        f"{' and '.join(waited_for)} still have the code in force, "
+        f"but {first.peer.short} differs in field Order.note"
+    )
+    with pytest.raises(VersionNotInForce, match="Start every member with the new code"):
+        await second.group.upgrade()
+
+    await third.group.close()
+    report = await report_once_connected(first, 2)
+    assert f"{third.peer.short} is not connected" in report.pending_reason
