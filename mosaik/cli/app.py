@@ -47,6 +47,7 @@ _COMMANDS: Final = {
     "query": ("cluster.calls", "Run a query of your machine."),
     "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
     "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
+    "schema": ("schema", "Check whether a machine's code fits existing data."),
     "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
     "state": ("state", "Show the state of a Machine, and how it came about."),
     "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
@@ -54,7 +55,7 @@ _COMMANDS: Final = {
     "stream": ("cluster.stream", "List streams and print their items."),
     "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),
     "timer": ("cluster.timers", "List and cancel the timers of a Machine."),
-    "upgrade": ("cluster.administration", "Put a new state machine version in force."),
+    "upgrade": ("cluster.administration", "Put a machine's additions or new version in force."),
 }
 _LAZY: Final = {
     name: LazyCommand(f"mosaik.cli.{module}:{name}", summary)

@@ -1,0 +1,110 @@
+"""``mosaik schema``: write down a machine's schema, and compare code with it or with a running group."""
+
+import sys
+from collections.abc import Generator
+from contextlib import contextmanager, redirect_stdout
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from mosaik.cli.cluster.connection import Exit, connection_options, with_operator
+from mosaik.cli.local_classes import search_working_directory
+from mosaik.cli.options import json_option
+from mosaik.cli.output import format_error, print_result, print_warning, printable
+from mosaik.cli.schema.check import compare_with_file, compare_with_group, removed_commands
+from mosaik.cli.schema.file import describe_machine, format_file, read_file
+from mosaik.client.operator import Operator, fetch_schema
+from mosaik.errors import ConfigError
+from mosaik.groups.runtime.machine.kind import MachineKind
+from mosaik.groups.runtime.machine.kind_choice import kind_of
+from mosaik.machines.protocol.factory import create_machine
+from mosaik.primitives.schema_change import SchemaChange, Verdict
+
+#: The status if nothing could be compared. It is that of a usage error, because 1 is a verdict.
+_NOT_COMPARED: Final = 2
+_VERDICT_WIDTH: Final = 12
+
+_machine_argument: Final = click.argument("machine", metavar="MODULE:CLASS")
+
+
+@click.group()
+def schema() -> None:
+    """Check whether a machine's code can be deployed on existing data.
+
+    MODULE:CLASS names the machine or its factory, as `[group] machine` does.
+    """
+
+
+@schema.command()
+@_machine_argument
+def dump(machine: str) -> None:
+    """Print the schema of the code as JSON.
+
+    Commit the output with each release, and check later code against it. It shows the defaults, except
+    for those of a secret type such as SecretStr.
+    """
+    with _input_errors():
+        click.echo(format_file(describe_machine(_load(machine))))
+
+
+@schema.command()
+@_machine_argument
+@click.option(
+    "--against",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="The output of `mosaik schema dump` for the deployed code.  [default: the running group]",
+)
+@connection_options(takes_id=True)
+@json_option
+def check(machine: str, against: Path | None, as_json: bool, **connection: Any) -> int:
+    """List how the code differs from a schema file, or from the running group.
+
+    A change is free, an addition that can be used once every member has it, or needs a mark, without which
+    a node refuses the code. Only a file has the queries, and only a group has timers.
+
+    Exits with status 0 if the code can be deployed, 1 if not, and another if nothing could be compared.
+    """
+    if against is not None and connection["bootstrap"]:
+        raise click.UsageError("--against reads a file; leave out --bootstrap")
+    with _input_errors():
+        kind = _load(machine)
+        changes = [] if against is None else compare_with_file(kind, read_file(against))
+    if against is None and (status := _fetch_changes(kind=kind, changes=changes, **connection)):
+        return _NOT_COMPARED if status == Exit.FAILED else status
+    is_deployable = all(each.verdict is not Verdict.NEEDS_MARK for each in changes)
+    result = {"deployable": is_deployable, "changes": [each._asdict() for each in changes]}
+    print_result(result, [*map(_format_change, changes)] or "no changes", as_json=as_json)
+    return Exit.OK if is_deployable else Exit.FAILED
+
+
+def _load(machine: str) -> MachineKind:
+    search_working_directory()
+    # What the module prints must not end up in the schema file.
+    with redirect_stdout(sys.stderr):
+        return kind_of(create_machine(machine))
+
+
+@contextmanager
+def _input_errors() -> Generator[None]:
+    try:
+        yield
+    except ConfigError as error:
+        print_warning(printable(format_error(error)))
+        raise click.exceptions.Exit(_NOT_COMPARED) from error
+
+
+@with_operator
+async def _fetch_changes(
+    operator: Operator, kind: MachineKind, changes: list[SchemaChange]
+) -> None:
+    recorded = await fetch_schema(operator, ())
+    # Looking for timers reads all of them, so ask for that only if it matters.
+    if removed := removed_commands(kind, recorded.record):
+        recorded = await fetch_schema(operator, removed)
+    changes += compare_with_group(kind, recorded)
+
+
+def _format_change(change: SchemaChange) -> str:
+    return f"{change.verdict:<{_VERDICT_WIDTH}}{printable(str(change))}"

@@ -1,0 +1,110 @@
+"""The changes that ``mosaik schema check`` lists. Every verdict on a record is the node's own."""
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from mosaik.cli.schema.defaults import ARGUMENTS, ATTRIBUTES, FIELDS
+from mosaik.cli.schema.file import SchemaFile, describe_machine, query_schema
+from mosaik.groups.runtime.machine.kind import MachineKind
+from mosaik.groups.runtime.recorded_schema import RecordedSchema
+from mosaik.machines.machine.base import runner_of
+from mosaik.primitives.calls.compare import command_names, compare_calls
+from mosaik.primitives.calls.defaults import call_defaults
+from mosaik.primitives.machine_record import MachineRecord, Schema
+from mosaik.primitives.schema_change import SchemaChange, Verdict, needs_mark
+
+#: What an edited default applies to.
+_SCOPES: Final = {ATTRIBUTES: "groups", FIELDS: "values", ARGUMENTS: "calls"}
+
+
+def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]:
+    """Return the changes of a machine since the code from which a file was dumped."""
+    record = file.record()
+    if other := _other_machine(kind, record, f"{file.machine} in the file"):
+        return [other]
+    earlier = [tuple(sorted(each.items())) for each in file.earlier_commands]
+    changes = _compare(kind, record, earlier)
+    if file.version <= kind.code.version:
+        changes += _compare_queries(kind, file)
+        changes += _edited_defaults(file, describe_machine(kind), changes)
+    return _by_verdict(changes)
+
+
+def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[SchemaChange]:
+    """Return the changes of a machine from what a running group has recorded."""
+    if other := _other_machine(kind, recorded.record, f"the group's {recorded.machine}"):
+        return [other]
+    changes = _compare(kind, recorded.record, recorded.earlier)
+    for name, key in sorted(recorded.timers.items()):
+        removal = f"command {type(kind.machine).__name__}.{name} was removed or renamed"
+        refusal = needs_mark(
+            f"{removal}, but the timer {key!r} would run it",
+            "Keep it until such timers have fired, or use `mosaik timer cancel`. If it was renamed, "
+            f"write @command(name={name!r})",
+        )
+        changes = [*(each for each in changes if each.text != removal), refusal]
+    return _by_verdict(changes)
+
+
+def removed_commands(kind: MachineKind, record: MachineRecord) -> list[str]:
+    """Name the recorded commands that a `Machine` does not declare, not even as retired."""
+    if (runner := runner_of(kind.machine)) is None or not kind.code.describes(record):
+        return []
+    declared = {each.method.name for each in runner.definition.commands.values()}
+    return sorted(command_names(dict(record.schema)) - declared)
+
+
+def _other_machine(kind: MachineKind, record: MachineRecord, other: str) -> SchemaChange | None:
+    if record.signature == bytes(kind.machine.signature()):
+        return None
+    return needs_mark(
+        f"{type(kind.machine).__name__} has another name= or signature than {other}, so it would "
+        "not find that machine's data",
+        "If these are the right machines, restore the name, or run `mosaik log rebind` on each node",
+    )
+
+
+def _compare(
+    kind: MachineKind, record: MachineRecord, earlier: Sequence[Schema]
+) -> list[SchemaChange]:
+    for version, schema in enumerate(earlier, 1):
+        changes = kind.code.compare(MachineRecord(version, record.signature, schema))
+        if refused := [each for each in changes if each.verdict is Verdict.NEEDS_MARK]:
+            return refused
+    return kind.code.compare(record)
+
+
+def _compare_queries(kind: MachineKind, file: SchemaFile) -> Iterator[SchemaChange]:
+    """A query is in no record. So no node refuses a change of one, but its callers may notice it."""
+    if (runner := runner_of(kind.machine)) is None:
+        return
+    definition, version = runner.definition, kind.code.version
+    own = query_schema(definition, version)
+    defaults = call_defaults(definition.query_type, version, own.keys() - file.queries.keys())
+    name = type(kind.machine).__name__
+    for change in compare_calls(name, file.queries, own, defaults, file.version, kind="query"):
+        if change.verdict is Verdict.NEEDS_MARK:
+            yield SchemaChange(Verdict.FREE, change.text, "Callers with the old code may fail")
+        else:
+            yield change._replace(ends_rollback=False)
+
+
+def _edited_defaults(
+    file: SchemaFile, own: SchemaFile, listed: list[SchemaChange]
+) -> list[SchemaChange]:
+    changes: list[SchemaChange] = []
+    refused = [each.text for each in listed if each.verdict is Verdict.NEEDS_MARK]
+    for group, scope in _SCOPES.items():
+        before, after = file.defaults.get(group, {}), own.defaults.get(group, {})
+        for key in sorted(before.keys() & after.keys()):
+            name = key if group == FIELDS else f"{own.machine}.{key}"
+            old, new = (json.dumps(each[key], ensure_ascii=False) for each in (before, after))
+            if old != new and not any(f" {name} " in text for text in refused):
+                text = f"default of {name}: {old} -> {new} (new {scope} only)"
+                changes.append(SchemaChange(Verdict.FREE, text))
+    return changes
+
+
+def _by_verdict(changes: list[SchemaChange]) -> list[SchemaChange]:
+    return sorted(changes, key=lambda each: [*Verdict].index(each.verdict))

@@ -1,0 +1,84 @@
+"""The defaults of a `Machine` as short JSON values, which are the same in each process and hide secrets."""
+
+import hashlib
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum
+from typing import Any, Final
+
+from mosaik.errors import MosaikError
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, name_in_record
+from mosaik.machines.machine.evaluation.recorded_defaults import encode_value
+from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
+from mosaik.machines.values.classes import Classes
+from mosaik.machines.values.stream import Reader, unpack
+from mosaik.primitives.encoding.records import RecordField, fields_of
+from mosaik.primitives.encoding.schema import described_fields
+from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineRecord
+from mosaik.state.text import to_json
+from mosaik.state.values import StandIns
+
+ATTRIBUTES, FIELDS, ARGUMENTS = "attributes", "fields", "arguments"
+_MAX_CHARS: Final = 60
+#: A time or a UUID. It may have been computed when the module was imported.
+_COMPUTED: Final = re.compile(
+    r'"(\d{4}-\d\d-\d\d[^"\\]*|[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12})"'
+)
+
+
+def describe_defaults(definition: Definition, record: MachineRecord) -> dict[str, dict[str, Any]]:
+    """Return the defaults of the attributes, their fields and the arguments, each by its name."""
+    state = definition.state
+    schema = state.schema_of(record)
+    attributes = {
+        name: _describe(state.classes_for(None, drops=1), state.attributes[name].default)
+        for name in sorted(schema.attributes)
+    }
+    fields = {
+        f"{cls.__name__}.{field.name}": _describe_field(field)
+        for cls, field in schema.fields()
+        if field.has_default and field.name in schema.parts[cls]
+    }
+    arguments = dict(_describe_arguments(definition, record.version))
+    groups = {ATTRIBUTES: attributes, FIELDS: fields, ARGUMENTS: arguments}
+    return {name: dict(sorted(each.items())) for name, each in groups.items() if each}
+
+
+def _describe_arguments(definition: Definition, version: int) -> Iterator[tuple[str, Any]]:
+    for handler in (*definition.commands.values(), *definition.queries.values()):
+        call = handler.method.name
+        for path, (cls, name) in described_fields(handler.call_type, version).items():
+            for field in fields_of(cls):
+                if field.name == name and field.has_default:
+                    yield f"{call}({path[len(call) + 1 :]})", _describe_field(field)
+
+
+def _describe_field(field: RecordField) -> Any:
+    try:
+        default = field.fixed_default()
+    except TypeError:
+        return "(varies)"
+    return _describe(Classes([field.annotation], drop_factories=True, omits_since=False), default)
+
+
+def _describe(classes: Classes, value: Any) -> Any:
+    """Show a value as `mosaik state show` would. Its `repr` may have an address, or a set in any order."""
+    with suppress(MosaikError, *UNSAVABLE):
+        tokens = unpack(encode_value(classes, value))
+        shown = to_json(Reader(_stand_ins(classes)).read(iter(tokens)))
+        text = _COMPUTED.sub('"(time or id)"', json.dumps(shown))
+        if len(text) <= _MAX_CHARS:
+            return json.loads(text)
+        return f"{text[: _MAX_CHARS - 14]}... ({hashlib.sha256(text.encode()).hexdigest()[:8]})"
+    return f"({type(value).__name__})"
+
+
+def _stand_ins(classes: Classes) -> StandIns:
+    """They need the members of the enums, to tell those from records."""
+    enums = [cls for cls in classes.declared if issubclass(cls, Enum)]
+    parts = {cls: marked_parts(cls, MAX_MACHINE_VERSION, 1) for cls in enums}
+    schema = RowSchema(1, frozenset(), parts, {cls: name_in_record(classes, cls) for cls in enums})
+    return StandIns(MachineRecord(types=tuple(schema.describe().items())))

@@ -1,0 +1,165 @@
+"""The file that ``mosaik schema dump`` writes.
+
+It has the structure of a `MachineRecord`, but not its encoded defaults. The record that is rebuilt from it is
+pinned, so the comparison lets those defaults change, as on a node. The file shows them as text instead.
+"""
+
+import json
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from mosaik.cli.schema.defaults import describe_defaults
+from mosaik.errors import CodecError, ConfigError
+from mosaik.groups.runtime.machine.kind import MachineKind
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.primitives.calls.tree import tree_of
+from mosaik.primitives.encoding.schema import describe_schema
+from mosaik.primitives.machine_record import (
+    FIELD_DEFAULT,
+    ROW_SCHEMA,
+    MachineRecord,
+    MachineVersion,
+    recorded_defaults,
+    require_well_formed,
+    with_revision,
+)
+
+FORMAT: Final = 1
+MAX_FILE_BYTES: Final = 8 << 20
+_REMEDY: Final = "Write it again from the deployed code, with `mosaik schema dump MODULE:CLASS`"
+
+
+class _Format(msgspec.Struct):
+    mosaik_schema: int
+
+
+class StateSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What the rows of a `Machine` may hold.
+
+    Attributes:
+        classes: The fields or enum members of each class, as in `RowSchema.parts`. A field has a fingerprint
+            only if its default is too large to record, and so cannot change.
+        types: The other items of `MachineRecord.types`.
+    """
+
+    attributes: list[str]
+    classes: dict[str, dict[str, str]]
+    types: dict[str, str]
+
+
+class SchemaFile(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
+):
+    """The schema of a machine's code in its newest version.
+
+    Attributes:
+        mosaik_schema: The number of the file's format.
+        machine: The name of the class. The `signature`, in hex, identifies the machine.
+        earlier_commands: The commands from version 1 on, for a plain `StateMachine`, which replays them.
+        state: None for a plain `StateMachine`, of which only the commands are known.
+        defaults: The result of `describe_defaults`.
+    """
+
+    mosaik_schema: int
+    machine: str
+    signature: str
+    version: MachineVersion
+    commands: dict[str, str]
+    earlier_commands: list[dict[str, str]] = []
+    queries: dict[str, str] = {}
+    state: StateSchema | None = None
+    defaults: dict[str, dict[str, Any]] = {}
+
+    def record(self) -> MachineRecord:
+        """Return the record that a group of this code would have, without the values of its defaults."""
+        schema = tuple(sorted(self.commands.items()))
+        record = MachineRecord(self.version, bytes.fromhex(self.signature), schema)
+        if self.state is None:
+            return record
+        types = {ROW_SCHEMA: json.dumps(self.state.attributes)}
+        for name, parts in self.state.classes.items():
+            types[ROW_SCHEMA + (name if ":" in name else f":{name}")] = json.dumps(parts)
+        types |= self.state.types
+        return with_revision(msgspec.structs.replace(record, types=tuple(types.items())), 0)
+
+
+def describe_machine(kind: MachineKind) -> SchemaFile:
+    """Return the contents of the file for a machine."""
+    code, runner = kind.code, runner_of(kind.machine)
+    record = code.declaration or code.record(code.version)
+    described = SchemaFile(
+        mosaik_schema=FORMAT,
+        machine=type(kind.machine).__name__,
+        signature=record.signature.hex(),
+        version=record.version,
+        commands=dict(record.schema),
+    )
+    if runner is None:
+        earlier = [dict(each) for each in code.schemas[:-1]]
+        return msgspec.structs.replace(described, earlier_commands=earlier)
+    return msgspec.structs.replace(
+        described,
+        queries=query_schema(runner.definition, record.version),
+        state=_describe_state(record),
+        defaults=describe_defaults(runner.definition, record),
+    )
+
+
+def query_schema(definition: Definition, version: int) -> dict[str, str]:
+    """Describe the queries as `Definition.schema` does the commands."""
+    schemas = [describe_schema(each.call_type, version) for each in definition.queries.values()]
+    return dict(sorted(item for each in schemas for item in each.items()))
+
+
+def _describe_state(record: MachineRecord) -> StateSchema:
+    items = dict(record.types)
+    attributes = json.loads(items.pop(ROW_SCHEMA))
+    recorded = recorded_defaults(record, FIELD_DEFAULT)
+    classes: dict[str, dict[str, str]] = {}
+    types: dict[str, str] = {}
+    for path, text in sorted(items.items()):
+        if path.startswith(ROW_SCHEMA):
+            name = path.removeprefix(ROW_SCHEMA)
+            classes[name.removeprefix(":")] = {
+                part: "" if f"{name}.{part}" in recorded else value
+                for part, value in json.loads(text).items()
+            }
+        elif not path.startswith("%"):  # The revision and the protocol are the group's.
+            types[path] = text
+    return StateSchema(attributes, classes, types)
+
+
+def format_file(described: SchemaFile) -> str:
+    """Return the text of a file. It is ASCII, so that it does not depend on the locale."""
+    return json.dumps(msgspec.to_builtins(described), indent=2)
+
+
+def read_file(path: Path) -> SchemaFile:
+    """Read a file, or raise `ConfigError`."""
+    with path.open("rb") as file:
+        data = file.read(MAX_FILE_BYTES + 1)
+    if len(data) > MAX_FILE_BYTES:
+        raise ConfigError(
+            f"{path} is no schema file: it has more than {MAX_FILE_BYTES >> 20} MiB. {_REMEDY}"
+        )
+    try:
+        # This detects UTF-16, which is what `>` writes in Windows PowerShell.
+        parsed = json.loads(data)
+        if (number := msgspec.convert(parsed, _Format).mosaik_schema) != FORMAT:
+            raise ConfigError(
+                f"{path} has format {number}, but this release of mosaik reads format {FORMAT}. Use "
+                f"the release that wrote it. {_REMEDY}"
+            )
+        described = msgspec.convert(parsed, SchemaFile)
+        require_well_formed(described.record())
+        for calls in (described.commands, described.queries) if described.state else ():
+            for part in tree_of(calls).parts.values():
+                _ = part.omitted
+    except ConfigError:
+        raise
+    except (CodecError, msgspec.MsgspecError, RecursionError, SyntaxError, ValueError) as error:
+        raise ConfigError(f"{path} is no schema file: {error!s:.200}. {_REMEDY}") from None
+    return described

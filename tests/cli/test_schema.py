@@ -1,0 +1,407 @@
+"""``mosaik schema``, and what else the command line says about a schema, against embedded members."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import types
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from mosaik import ConsensusConfig, Group, Network
+from mosaik.cli import main
+from mosaik.cli.schema.file import MAX_FILE_BYTES
+from mosaik.errors import GroupMismatch, GroupTerminated
+from mosaik.groups.clients import operations, operator_protocol
+from mosaik.primitives.encoding.codec import PlainCodec
+from tests.client.member import KEY
+
+FIRST = """
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+from typing import Annotated
+from uuid import UUID, uuid4
+from pydantic import BaseModel, SecretStr
+from mosaik import Machine, Retired, Since, command, query
+
+class Kind(StrEnum):
+    PLAIN = "plain"
+    RARE = "rare"
+class Request(BaseModel):
+    name: str
+@dataclass
+class Order:
+    kind: Kind = Kind.PLAIN
+    fax: str = ""
+    currency: str = "EUR"
+class Shop(Machine, name="shop"):
+    limit: int = 10
+    orders: dict[str, Order] = {}
+    @command
+    def put(self, request: Request, count: int = 1) -> None:
+        self.orders[request.name] = Order()
+    @command
+    def expire(self) -> None: ...
+    @command
+    def plan(self) -> None:
+        self.schedule(type(self).expire(), after=3600.0, key="nightly")
+    @query
+    def size(self, of: str = "") -> int:
+        return len(self.orders)
+"""
+V2 = {'name="shop"': 'name="shop", version=2'}
+NOTE = {'"EUR"': '"EUR"\n    note: str = "none"'}
+REFUND = {"    @query": "    @command\n    def refund(self) -> None: ...\n    @query"}
+NO_FAX = {'    fax: str = ""\n': ""}
+#: Each edit, and the start of a line that `check` prints for it.
+EDITS: dict[str, tuple[dict[str, str], str]] = {
+    "nothing": ({}, "no changes"),
+    "command": (REFUND, "addition    command Shop.refund"),
+    "argument": ({"= 1)": "= 1, rush: bool = False)"}, "addition    argument Shop.put(rush)"),
+    "request": (
+        {"name: str": "name: str\n    n: int = 0"},
+        "addition    field Shop.put(request.n)",
+    ),
+    "field": (NOTE, "addition    field Order.note (ends the way back)"),
+    "attribute": ({"= 10": "= 10\n    puts: int = 0"}, "addition    attribute Shop.puts"),
+    "member": ({'"rare"': '"rare"\n    GIFT = "gift"'}, "addition    member Kind.GIFT"),
+    "default": ({"= 10": "= 20"}, "free        default of Shop.limit: 10 -> 20 (new groups only)"),
+    "rename": ({"def put": "def add"}, "free        command Shop.put was removed or renamed. Call"),
+    "class": (
+        {"Order": "Sale"},
+        "free        class Order was renamed to Sale. Clients with the old code read it as Unknown",
+    ),
+    "version": (V2 | {"fax: str": "fax: Annotated[str, Retired(2)]"}, "addition    version 2"),
+    "since": (
+        V2 | {'"EUR"': '"EUR"\n    note: Annotated[str, Since(2)] = ""'},
+        "addition    field Order.note",
+    ),
+    "removed field": (NO_FAX, "needs mark  field Order.fax was removed"),
+    "removed with version": (V2 | NO_FAX, "needs mark  field Order.fax was removed"),
+    "removed attribute": ({"    limit: int = 10\n": ""}, "needs mark  attribute Shop.limit"),
+    "removed member": ({'    RARE = "rare"\n': ""}, "needs mark  member Kind.RARE"),
+    "retyped": ({"limit: int = 10": 'limit: str = ""'}, "needs mark  the type of Shop.limit"),
+    "optional": (
+        {"name: str": "name: str | None"},
+        "addition    None in the type of field Shop.put(request.name)",
+    ),
+    "required": (
+        {"count: int = 1": "who: str, count: int = 1"},
+        "needs mark  argument Shop.put(who)",
+    ),
+    "varies": (
+        {'"EUR"': '"EUR"\n    id: UUID = field(default_factory=uuid4)'},
+        "needs mark  field Order.id was added",
+    ),
+}
+PLAIN = """
+from typing import Annotated
+import msgspec
+from mosaik import Since
+from mosaik.machines import StateMachine
+from mosaik.primitives.ids import Digest
+
+class Add(msgspec.Struct, tag=True):
+    amount: int
+class Clear(msgspec.Struct, tag=True): ...
+class Tally(StateMachine):
+    command_type = Add | Annotated[Clear, Since(2)]
+    query_type = result_type = int
+    version = 2
+    def signature(self): return Digest.hash(b"tally")
+    def reset(self): ...
+    def apply(self, command, context): ...
+    def query(self, query): ...
+def Shop():
+    return Tally()
+"""
+
+
+class Project:
+    """A working directory with the module ``shop``, and the command line in it."""
+
+    def __init__(self, patch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+        self._patch = patch
+        self._capsys = capsys
+        self.module: Any = None
+
+    def edit(self, changes: dict[str, str], source: str = FIRST) -> None:
+        for before, after in changes.items():
+            assert before in source
+            source = source.replace(before, after)
+        self.module = module = types.ModuleType("shop")
+        self._patch.setitem(sys.modules, "shop", module)
+        exec(compile(source, "shop", "exec", dont_inherit=True), vars(module))
+
+    async def run(self, line: str) -> tuple[int, str]:
+        status = await asyncio.to_thread(main, shlex.split(line))
+        return status, "".join(self._capsys.readouterr())
+
+    async def dump(self) -> None:
+        status, text = await self.run("schema dump shop:Shop")
+        assert status == 0, text
+        Path("shop.json").write_text(text)
+
+    async def check(self, options: str = "--against shop.json") -> tuple[int, str]:
+        return await self.run(f"schema check shop:Shop {options}")
+
+    @asynccontextmanager
+    async def node(
+        self, storage: str = "sqlite", *, auto_upgrade: bool = True
+    ) -> AsyncGenerator[Group[Any, Any, Any]]:
+        consensus = ConsensusConfig(bootstrap_delay=0.01, auto_upgrade=auto_upgrade)
+        async with asyncio.timeout(60), Network("app", data_dir="data") as network:
+            Path("mosaik.toml").write_text(
+                f'[network]\nname = "app"\nlisten = "{network.addresses[0]}"\n'
+                '[group]\nkey_file = "shop.key"\n'
+            )
+            builder = network.groups().with_key(KEY).with_consensus_config(consensus)
+            ready = builder.with_state_machine(self.module.Shop()).with_log_storage(storage)
+            async with ready.join() as group:
+                await group.when().online()
+                yield group
+
+    async def refusal(self, storage: str = "sqlite") -> str:
+        """Start a node, and return why it refuses the code, or ""."""
+        try:
+            async with self.node(storage):
+                return ""
+        except GroupTerminated as error:
+            cause = error.__cause__
+        assert isinstance(cause, GroupMismatch)
+        return str(cause)
+
+
+@pytest.fixture
+def project(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Project:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    KEY.write_file("shop.key")
+    project = Project(monkeypatch, capsys)
+    project.edit({})
+    return project
+
+
+@pytest.mark.parametrize("name", EDITS)
+async def test_file_and_group_predict_whether_a_node_starts(project: Project, name: str) -> None:
+    changes, line = EDITS[name]
+    await project.dump()
+    async with project.node() as group:
+        await group.execute(project.module.Shop.put(project.module.Request(name="a")))
+        project.edit(changes)
+        status, text = await project.check("")
+    file_status, file_text = await project.check()
+    assert file_status == status
+    assert set(file_text.splitlines()) <= set(text.splitlines())
+    assert any(each.startswith(line) for each in file_text.splitlines()), file_text
+    refusal = await project.refusal()
+    assert status == bool(refusal) == line.startswith("needs mark")
+    for each in text.splitlines():
+        assert not each.startswith("needs mark") or each[12:] in refusal
+
+
+async def test_check_against_a_file_lists_defaults_and_queries_as_free(project: Project) -> None:
+    await project.dump()
+    project.edit({'"EUR"': '"USD"', "= 1)": "= 2)", 'of: str = ""': "of: int"})
+    assert await project.check() == (
+        0,
+        "free        argument Shop.size(of) was changed from str to int. Callers with the old code "
+        "may fail\n"
+        'free        default of Order.currency: "EUR" -> "USD" (new values only)\n'
+        "free        default of Shop.put(count): 1 -> 2 (new calls only)\n",
+    )
+    project.edit({'of: str = ""': 'of: str = "", n: int = 0'})
+    status, text = await project.check("--against shop.json --json")
+    change = {"verdict": "addition", "text": "argument Shop.size(n)"}
+    assert (status, json.loads(text)) == (
+        0,
+        {"deployable": True, "changes": [change | {"advice": "", "ends_rollback": False}]},
+    )
+
+
+async def test_check_refuses_another_machine_and_an_older_version(project: Project) -> None:
+    project.edit(V2)
+    await project.dump()
+    async with project.node():
+        for options in ("", "--against shop.json"):
+            project.edit({'name="shop"': 'name="store"'})
+            status, text = await project.check(options)
+            assert (status, "another name=" in text) == (1, True)
+            project.edit({})
+            status, text = await project.check(options)
+            assert (status, "version 2 of the state machine is in force" in text) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, 0),
+        ({"version = 2": "version = 3"}, 0),
+        ({"amount: int": "amount: int\n    note: str = ''"}, 1),
+        ({"Annotated[Clear, Since(2)]": "Clear"}, 1),
+    ],
+)
+async def test_check_of_a_plain_state_machine_is_stricter(
+    project: Project, changes: dict[str, str], expected: int
+) -> None:
+    project.edit({}, PLAIN)
+    await project.dump()
+    async with project.node():
+        project.edit(changes, PLAIN)
+        status, text = await project.check("")
+    assert await project.check() == (status, text)
+    assert status == expected, text
+
+
+async def test_check_refuses_a_removed_command_while_a_timer_holds_it(project: Project) -> None:
+    async with project.node() as group:
+        plan = project.module.Shop.plan()
+        project.edit({"def expire": "def sweep"})
+        assert (await project.check(""))[0] == 0
+        await group.execute(plan)
+        status, text = await project.check("")
+    assert status == 1
+    assert "needs mark  command Shop.expire was removed or renamed, but the timer 'nightly'" in text
+    assert "free" not in text
+    assert "the timer 'nightly'" in await project.refusal()
+
+
+async def test_check_does_not_advise_a_migration_for_a_narrowed_type(project: Project) -> None:
+    project.edit({"fax: str": "fax: str | None"})
+    await project.dump()
+    project.edit(V2)
+    status, text = await project.check()
+    assert status == 1
+    assert "changed from None | str to str" in text
+    assert "even after a migration" in text
+
+
+async def test_check_says_that_a_member_is_too_old_for_it(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fields = [("group", bytes), ("operation", operations.GetStatus | operations.Upgrade)]
+    earlier = PlainCodec[Any](msgspec.defstruct("Request", fields, array_like=True), limit=1024)
+    monkeypatch.setattr(operator_protocol, "request_codec", earlier)
+    async with project.node():
+        status, text = await project.check("")
+    assert status == 2
+    assert "runs an older release of mosaik" in text
+    assert (await project.check("--timeout 0.05"))[0] == 3
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "problem"),
+    [
+        (None, "", "is no schema file"),
+        (None, "[" * 100_000, "is no schema file"),
+        (None, '{"openapi": "3.1"}', "mosaik_schema"),
+        (None, " " * (MAX_FILE_BYTES + 1), "more than 8 MiB"),
+        ('"mosaik_schema": 1', '"mosaik_schema": 2', "has format 2"),
+        ('"version": 1', '"version": 0', "$.version"),
+        ('"signature": "', '"signature": "x', "is no schema file"),
+        ('"put.count": "int"', '"put.count": "int, default zz"', "is no schema file"),
+        ('"limit": "int"', '"#": "7"', "is no schema file"),
+    ],
+    ids=range(9),
+)
+async def test_check_refuses_a_bad_file_with_a_remedy(
+    project: Project, before: str | None, after: str, problem: str
+) -> None:
+    await project.dump()
+    file = Path("shop.json")
+    file.write_text(after if before is None else file.read_text().replace(before, after))
+    status, text = await project.check()
+    assert status == 2
+    assert problem in text
+    assert "`mosaik schema dump" in text
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("project")
+def test_dump_is_the_same_in_each_process_and_hides_secrets() -> None:
+    attributes = """
+    tags: set[str] = {"a", "b", "c", "d"}
+    since: datetime = datetime.now()
+    run: UUID = uuid4()
+    login: Login = Login()
+    @command
+    def enter(self, login: Annotated[Login, Since(2)] = Login()) -> None: ...
+"""
+    login = """
+print("imported")
+class Login(BaseModel, frozen=True):
+    password: SecretStr = SecretStr("hunter2")
+class Shop"""
+    source = FIRST.replace("\nclass Shop", login).replace('"shop"', '"shop", version=2')
+    Path("shop.py").write_text(source + attributes)
+    line = [sys.executable, "-m", "mosaik", "schema", "dump", "shop:Shop"]
+    first, second = (
+        subprocess.check_output(line, env=os.environ | {"PYTHONHASHSEED": seed}, text=True)
+        for seed in "12"
+    )
+    assert first == second
+    assert json.loads(first)["defaults"]["attributes"]["tags"] == ["a", "b", "c", "d"]
+    assert "hunter2" not in first
+    assert b"hunter2".hex() not in first
+
+
+async def test_additions_are_shown_while_pending_and_once_recorded(
+    project: Project, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "mosaik.groups")
+    async with project.node() as group:
+        await group.execute(project.module.Shop.put(project.module.Request(name="a")))
+    project.edit(NOTE | REFUND)
+    async with project.node(auto_upgrade=False) as group:
+        report = await group.inspect()
+        pending = ("command Shop.refund", "field Order.note (ends the way back)")
+        assert (report.pending_changes, report.problems) == (pending, ())
+        for line in ("status --wait 0", f"member inspect {report.peer}"):
+            status, text = await project.run(line)
+            assert status == 0
+            assert "auto_upgrade is off" in text
+            assert "\n  command Shop.refund\n" in text
+        assert "recorded command Shop.refund\n" in (await project.run("upgrade"))[1]
+        report = await group.inspect()
+        assert (report.pending_changes, report.pending_reason) == ((), "")
+        assert '"note": "none"' in (await project.run("state show orders"))[1]
+    assert "adds command refund, Order.note" in caplog.text
+    _, text = await project.run("log dump sqlite --data-dir data")
+    assert re.search(r"schema revision 1\n +adds command refund, Order.note\n", text), text
+    assert "records the default of Order.note" in text
+
+
+@pytest.mark.parametrize("is_inside", [True, False])
+@pytest.mark.parametrize("has_snapshot", [True, False])
+async def test_refusal_on_a_sole_node_has_a_remedy_that_works(
+    project: Project, tmp_path: Path, is_inside: bool, has_snapshot: bool
+) -> None:
+    storage = "sqlite" if is_inside else f"sqlite:///{tmp_path.as_posix().lstrip('/')}/my log.db"
+    async with project.node(storage) as group:
+        await group.execute(project.module.Shop.put(project.module.Request(name="a")))
+        if has_snapshot:
+            await group.snapshot()
+    project.edit(NO_FAX)
+    advice = (await project.refusal(storage)).splitlines()[-1]
+    if is_inside:
+        shutil.rmtree(advice.partition("delete the directory ")[2])
+    else:
+        command = advice.split("`")[1].removeprefix("mosaik ")
+        assert (await project.run(f"{command} --yes"))[0] == 0
+    async with project.node(storage) as group:
+        assert await group.query(project.module.Shop.size()) == 0
