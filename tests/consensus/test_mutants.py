@@ -44,6 +44,8 @@ ELSEWHERE = {
     Property.DURABLE_SNAPSHOT,
     Property.ALL_MEMBERS_UPGRADED,
     Property.VERSION_IN_FORCE,
+    Property.RECORDED_DEFAULT,
+    Property.FITTING_CODE_RUNS,
     Property.COUNTER,
     Property.MONOTONIC_READS,
     Property.TOKENS_RISE,

@@ -17,12 +17,12 @@ from mosaik.machines import Map
 from mosaik.machines.key_value import Put
 from mosaik.primitives.membership import Configuration, Member, Role
 from tests.simulation.checks import Property
-from tests.simulation.checks.reference_office import Action
+from tests.simulation.checks.reference_office import Action, Call
 from tests.simulation.faults.minority_failure import check_minority_failure
 from tests.simulation.faults.quiescent_failure import check_quiescent_failure
 from tests.simulation.faults.scattered_corruption import inject_scattered_corruption
 from tests.simulation.workload.clients import Clients
-from tests.simulation.world.box_office import BoxOffice
+from tests.simulation.world.box_office import office_of
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
 
@@ -194,9 +194,9 @@ def _fault_tolerance_problem(world: World, configuration: Configuration) -> str:
     return f"{suspect} still have a suspect tail" if suspect else ""
 
 
-def _probe_command(world: World, value: int) -> object:
+def _probe_command(world: World, node: SimNode, value: int) -> object:
     if world.scenario.machine:
-        return BoxOffice.serve(0, 0, Action.LOOK, None)
+        return office_of(node.running_release).command_for(Call(0, 0, Action.LOOK))
     return Map.Insert(_PROBE_KEY, value) if world.scenario.has_map else Put(_PROBE_KEY, b"")
 
 
@@ -210,7 +210,7 @@ def _probe(world: World, node: SimNode, probes: dict[SimNode, int]) -> None:
     assert loop is not None
     assert group is not None
     probes[node] = 0
-    command = _probe_command(world, len(probes))
+    command = _probe_command(world, node, len(probes))
 
     def on_done(future: asyncio.Future[Any]) -> None:
         if future.exception() is None:

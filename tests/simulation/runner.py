@@ -98,6 +98,14 @@ MIN_MACHINE_COVERAGE: Final = {
     "migrations cut short": 0.1,
     "writes beyond the version": 1.0,
     "migrations failed": 0.1,
+    "changes without a version": 1.0,
+    "rollbacks": 0.5,
+    "releases overtaken": 0.1,
+    "skipped: call not in force": 2.0,
+    "writes of an addition": 2.0,
+    "writes of an addition refused": 1.0,
+    "refusals repeated under a key": 0.2,
+    "runs with an edited default": 3.0,
     "installs": 1.0,
 }
 

@@ -124,12 +124,11 @@ class Simulation:
 
     def _start_nodes(self) -> None:
         scenario = self.scenario
-        first_version = self.world.rng.choice((1, 1, 1, 1, 2)) if scenario.upgrades else 1
+        release = self._rollout.draw_first_release()
         for number in range(scenario.initial_voters + scenario.initial_learners):
             node = self.world.add_node()
             node.disk.volatile = scenario.is_volatile or number >= scenario.initial_voters
-            if scenario.upgrades:
-                node.code_version = first_version
+            node.release = release
             node.start()
         if scenario.split_bootstrap:
             run_split_bootstrap(self.world, self.clients)

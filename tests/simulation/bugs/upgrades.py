@@ -12,9 +12,16 @@ from mosaik.groups.bonds.wire import MachineInfo
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.session_table import SessionState
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
+from mosaik.groups.runtime.machine.versions.rollout import Rollout
+from mosaik.machines.machine.declarations.defaults import Defaults
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.replication.code import RowsCode
+from mosaik.machines.machine.replication.comparison import StateComparison
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord
+from tests.planting import edits, returns
 from tests.simulation import Property
 from tests.simulation.bugs.bug import bug
 
@@ -53,3 +60,41 @@ def new_command_is_proposed_before_activation(patch: pytest.MonkeyPatch) -> None
         return None
 
     patch.setattr(VersionGate, "refusal", refusal)
+
+
+@bug(Property.ALL_MEMBERS_UPGRADED, seeds=5, machine=True)
+def activation_ignores_a_differing_declaration(patch: pytest.MonkeyPatch) -> None:
+    """The leader records its own additions as soon as every member is connected."""
+    returns(Rollout.is_unanimous, True).plant(patch)
+
+
+@bug(Property.ADMITTED_RUN, seeds=3, machine=True)
+def added_call_runs_before_its_record(patch: pytest.MonkeyPatch) -> None:
+    """The leader runs every command and argument that its own code has."""
+    edits(CommandsInForce.admit, 'self.limit(call, "it needs")', "pass").plant(patch)
+
+
+@bug(Property.RECORDED_DEFAULT, seeds=3, machine=True)
+def default_is_recorded_only_with_its_addition(patch: pytest.MonkeyPatch) -> None:
+    """A command may store the leader's default by leaving it out, and the next leader has another."""
+    edits(RowsCode.amended, "self._amended(record) if is_due else record", "record").plant(patch)
+
+
+@bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)
+def attribute_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
+    """An attribute without rows ignores the recorded default, so an edit changes its value."""
+    edits(DeclaredState.attributes_with, "self.attributes | replaced", "self.attributes").plant(
+        patch
+    )
+
+
+@bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)
+def field_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
+    """A row that lacks a field ignores the recorded default, so an edit changes its value."""
+    edits(Defaults.of_field, "if key in self.fields", "if False").plant(patch)
+
+
+@bug(Property.FITTING_CODE_RUNS, seeds=5, machine=True)
+def edited_default_is_refused(patch: pytest.MonkeyPatch) -> None:
+    """A member stops if a default in its code differs from the recorded one."""
+    edits(StateComparison._edit, "Verdict.FREE", "Verdict.NEEDS_MARK").plant(patch)

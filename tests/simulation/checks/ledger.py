@@ -6,12 +6,13 @@ recorded, regardless of later crashes.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Any
 
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.membership import BootstrapProposal, Replica
+from tests.simulation.checks.release import Release
 from tests.simulation.checks.violation import Property, Violation
 
 __all__ = ["ClusterLedger", "LeaderRecord", "Ledger"]
@@ -98,7 +99,7 @@ class Ledger:
         cluster_of: The cluster id of each replica.
         rolled_back: The replicas whose disk was rolled back. They may have lost what they
             acknowledged.
-        newest_code: By peer: the highest machine version with which it has been started.
+        releases: By peer: the code with which it has been started.
         counts: The coverage counters.
     """
 
@@ -108,7 +109,7 @@ class Ledger:
         self.incarnations: dict[tuple[bytes, bytes], int] = {}
         self.cluster_of: dict[Replica, bytes] = {}
         self.rolled_back: set[Replica] = set()
-        self.newest_code: dict[bytes, int] = {}
+        self.releases = defaultdict[bytes, set[Release]](set)
         self.counts: Counter[str] = Counter()
 
     def cluster(self, cluster_id: bytes) -> ClusterLedger:

@@ -186,10 +186,8 @@ def _on_leader_appended(ledger: Ledger, node: MonitoredNode, leader: LeaderRecor
             membership.check_unanimous_bootstrap(ledger, cluster, node)
         elif entry.kind is EntryKind.VERSION:
             before = versions.newest_record(log_entries(ledger, node, 1, entry.index - 1))
-            # The hooks of a new cluster, and a discarded migration, end with the version in force.
-            if versions.newest_record([entry]).version > before.version:
-                configuration = _configuration_at(ledger, node, entry.index)[1]
-                versions.check_activation(ledger, entry, configuration)
+            configuration = _configuration_at(ledger, node, entry.index)[1]
+            versions.check_activation(ledger, entry, before, configuration)
         elif entry.kind is EntryKind.CONFIG:
             new = configuration_codec.decode(entry.payload)
             membership.check_durable_voters(ledger, cluster, node, new)

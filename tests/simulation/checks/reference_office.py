@@ -4,6 +4,9 @@ The machine's code is random and differs between processes, so the log's command
 its state. Each run of that code therefore reports a `Run` with the token that it drew. The model follows the
 committed log, decides which entries must have run, and takes only their tokens. A token of a run that never
 committed is thus in no state, result or event of the model.
+
+The model also follows the records. From them and the leader's `Release` it decides which commands must be
+refused, and what a value is that no command has stored.
 """
 
 from __future__ import annotations
@@ -15,20 +18,24 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
-from mosaik.machines.machine.declarations.methods import NAME_FIELD
 from mosaik.primitives.access import access_codec
+from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionOp, caller_of, split_effects, unwrap
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.reference_map import ReferenceSessions
+from tests.simulation.checks.release import Addition, Release, defaults_of, release_of
 from tests.simulation.checks.versions import newest_record
 from tests.simulation.checks.violation import Property
 
 #: The number of rows that a migration writes, and of the keys among which its token chooses.
 MIGRATED_ROWS, ARCHIVE_KEYS = 24, 40
 RECENT_SALES: Final = 3
+#: A command stores its token modulo this in an added field or attribute, so that it often equals a default.
+ADDED_VALUES: Final = 4
 #: The delays of a failed timer, which are scaled down so that a run reaches the longest.
 FIRST_RETRY_MS, MAX_RETRY_MS = 100, 300
 
@@ -43,6 +50,10 @@ class Action(StrEnum):
     RAISE = "raise"
     #: In newer code, writes an attribute that version 2 adds and version 3 retires.
     DONATE = "donate"
+    #: In code with the addition, these store the added field, attribute and member of an enum.
+    NUMBER = "number"
+    WAIT = "wait"
+    BOX = "box"
     #: Uses the CPU beyond the time limit.
     SPIN = "spin"
     #: Blocks for longer than an election takes.
@@ -51,27 +62,58 @@ class Action(StrEnum):
 
 def action_of(action: Action, token: int, *, is_timer: bool) -> Action:
     """Return what a run does. A timer that could fail only sells in half of its runs, so that it ends."""
-    may_fail = action in (Action.RAISE, Action.DONATE, Action.SPIN, Action.SLEEP)
+    may_fail = action not in (Action.LOOK, Action.REFUND, Action.SELL, Action.REJECT)
     return Action.SELL if is_timer and may_fail and token % 2 else action
 
 
-class Contents(NamedTuple):
-    """The state of the machine. A seat has its number, its token and its count of sales."""
+class Call(NamedTuple):
+    """A command, whichever code sends it. ``tip`` is None if it is left out."""
 
-    seats: tuple[tuple[int, int, int], ...] = ()
+    request: int
+    seat: int
+    action: Action
+    later: Action | None = None
+    tip: int | None = None
+    is_resale: bool = False
+
+    @property
+    def additions(self) -> Addition:
+        """What code must have to make this call."""
+        if self.is_resale:
+            return Addition.COMMAND
+        return Addition.NONE if self.tip is None else Addition.ARGUMENT
+
+
+class Seat(NamedTuple):
+    number: int
+    token: int = 0
+    sales: int = 0
+    row: int | None = None
+    is_box: bool = False
+
+
+class Contents(NamedTuple):
+    """The state of the machine, as the code of ``release`` reads it.
+
+    An added value is None if that code lacks it. In the model's own states, None stands for the default.
+    """
+
+    seats: tuple[Seat, ...] = ()
     recent: tuple[int, ...] = ()
     archive: tuple[tuple[int, int], ...] = ()
     takings: int = 0
     revision: int = 0
     donations: int = 0
+    waiting: int | None = None
+    release: Release = Release()
 
 
 class Run(NamedTuple):
-    """One run of a command or hook: what it drew, the code that ran, and what that saw at its start."""
+    """One run of a command or hook: what it drew, its process's price, and what it saw at its start."""
 
     token: int
     price: int
-    code_version: int
+    tip: int | None
     contents: Contents
     time_ms: int
     version: int
@@ -81,6 +123,8 @@ class Run(NamedTuple):
 #: The result of a command, or the class name and the token of its error.
 Outcome = int | tuple[str, int]
 TOO_SLOW: Final = ("TimeLimitExceeded", 0)
+REFUSED: Final = ("VersionNotInForce", 0)
+_WITH_DEFAULTS: Final = Addition.ARGUMENT | Addition.FIELD | Addition.ATTRIBUTE
 
 
 def is_failure(outcome: Outcome) -> bool:
@@ -94,19 +138,27 @@ class ReferenceOffice:
     Attributes:
         runs: The runs of commands, committed or not.
         hooks: The last run of each hook, by term and version. ``on_new_cluster`` counts as version 1.
+        leaders: The code of each term's leader, once that has been given a command.
         states: The state at each log index.
         outcomes: By request number, the outcome at each index at which it was admitted.
+        tips: By request number, the argument ``tip`` of its last committed run.
         events: The token of each event, by revision.
-        timers: By key, the due time, the action and the number of failures.
+        timers: By key, the due time, the command and the number of failures.
+        initial_additions: Those with which the cluster was bootstrapped.
+        holds_resale: The indices at which a timer holds the added command.
     """
 
     def __init__(self, ledger: Ledger, cluster_id: bytes) -> None:
         self.runs: Final[dict[Cursor, Run]] = {}
         self.hooks: Final[dict[tuple[int, int], Run]] = {}
+        self.leaders: Final[dict[int, Release]] = {}
         self.states: Final = [Contents()]
         self.outcomes: Final = defaultdict[int, dict[int, Outcome]](dict)
+        self.tips: Final[dict[int, int | None]] = {}
         self.events: Final[dict[int, int]] = {}
-        self.timers: Final[dict[str, tuple[int, Action, int]]] = {}
+        self.timers: Final[dict[str, tuple[int, Call, int]]] = {}
+        self.initial_additions = Addition.NONE
+        self.holds_resale: Final = set[int]()
         self.revoked: Final = set[str]()
         self._ledger: Final = ledger
         self._committed: Final = ledger.cluster(cluster_id).committed
@@ -114,6 +166,10 @@ class ReferenceOffice:
         self._metadata = SnapshotMetadata()
         self._state = Contents()
         self._version = 0
+        self._in_force = Addition.NONE
+        #: The recorded defaults, now and at each log index.
+        self._defaults: dict[Addition, int] = {}
+        self._defaults_at: Final = [self._defaults]
 
     def catch_up(self) -> None:
         """Follow the entries that were committed since the last call, and check their runs."""
@@ -123,6 +179,13 @@ class ReferenceOffice:
             else:
                 self._follow_other(entry)
             self.states.append(self._state)
+            self._defaults_at.append(self._defaults)
+            if any(call.is_resale for _, call, _ in self.timers.values()):
+                self.holds_resale.add(entry.index)
+
+    def contents(self, index: int, release: Release) -> Contents:
+        """Return what some code must read at a log index."""
+        return _as_read(self.states[index], self._defaults_at[index], release)
 
     def _follow_other(self, entry: Entry[Any]) -> None:
         if starts_cluster(self._metadata, entry.index):
@@ -136,9 +199,31 @@ class ReferenceOffice:
                 self._migrate(entry, self.hooks[entry.term, self._version])
         elif entry.index > 1 and (before := self._committed[entry.index - 2]).term < entry.term:
             self._ledger.counts["migrations cut short"] += before.kind is EntryKind.MIGRATION
+        if entry.kind in (EntryKind.BOOTSTRAPPED, EntryKind.VERSION):
+            self._follow_record(entry, newest_record([entry]))
+
+    def _follow_record(self, entry: Entry[Any], record: MachineRecord) -> None:
+        """Require that a record keeps the defaults, and whatever the state or a timer may hold."""
+        additions, defaults = release_of(record).additions, defaults_of(record)
+        if entry.kind is EntryKind.BOOTSTRAPPED:
+            self.initial_additions = self._in_force = additions
+        added = additions & ~self._in_force
+        kept = {it: value for it, value in self._defaults.items() if it in (*additions, *defaults)}
+        self._ledger.require(
+            kept.items() <= defaults.items() and {*(added & _WITH_DEFAULTS)} <= defaults.keys(),
+            Property.RECORDED_DEFAULT,
+            f"{entry} has {additions} with the defaults {defaults}, after {self._defaults}",
+        )
+        removed = self._in_force & ~additions
+        removable = Addition.NONE if entry.index - 1 in self.holds_resale else Addition.COMMAND
+        detail = f"{entry} removes {removed}"
+        self._ledger.require(removed in removable, Property.VERSION_IN_FORCE, detail)
+        self._ledger.counts["commands removed"] += bool(removed)
+        self._in_force, self._defaults = additions, defaults
 
     def _migrate(self, entry: Entry[Any], run: Run) -> None:
-        self._require_seen(entry, run.contents, self._state)
+        expected = _as_read(self._state, self._defaults, run.contents.release)
+        self._require_seen(entry, run.contents, expected)
         rows = {(run.token + each) % ARCHIVE_KEYS: run.token for each in range(MIGRATED_ROWS)}
         archive = dict(self._state.archive) | rows
         self._state = self._state._replace(archive=tuple(sorted(archive.items())), donations=0)
@@ -156,8 +241,11 @@ class ReferenceOffice:
         elif (command := msgspec.msgpack.decode(payload))[NAME_FIELD] == "@timer":
             self._fire(entry, command["key"])
         else:
-            outcome = self._run(entry, command["seat"], command["action"], command["later"])
-            earlier = self.outcomes[command["request"]]
+            arguments = (command.get(name) for name in Call._fields[:-1])
+            call = Call._make((*arguments, command[NAME_FIELD] == "resell"))
+            outcome = self._run(entry, call)
+            earlier = self.outcomes[call.request]
+            self._ledger.counts["refusals repeated under a key"] += REFUSED in earlier.values()
             self._ledger.counts["failures repeated under a key"] += any(
                 map(is_failure, earlier.values())
             )
@@ -176,63 +264,107 @@ class ReferenceOffice:
             self._skip(entry, "timer not due")
             return
         self._ledger.counts["timers fired"] += 1
-        _, action, failures = self.timers.pop(key)
+        _, call, failures = self.timers.pop(key)
+        action = call.action
         if (run := self.runs.get(entry.cursor)) is not None:
-            outcome = self._run(entry, int(key), action_of(action, run.token, is_timer=True), None)
-        else:
-            outcome = self._run(entry, int(key), action, None)
-        if is_failure(outcome):
+            action = action_of(action, run.token, is_timer=True)
+        if is_failure(self._run(entry, call._replace(action=action))):
             self._ledger.counts["timers failed"] += 1
             delay = min(FIRST_RETRY_MS * 2**failures, MAX_RETRY_MS)
-            self.timers[key] = entry.time_ms + delay, action, failures + 1
+            self.timers[key] = entry.time_ms + delay, call, failures + 1
 
-    def _run(self, entry: Entry[Any], seat: int, action: Action, later: Action | None) -> Outcome:
-        run = self.runs.get(entry.cursor)
+    def _run(self, entry: Entry[Any], call: Call) -> Outcome:
+        release, run = self.leaders[entry.term], self.runs.get(entry.cursor)
+        self._require_may_lead(entry, release)
+        default = self._defaults.get(Addition.ARGUMENT, release.default)
+        is_default = call.tip == default and Addition.ARGUMENT in release.additions
+        if not is_default and call.additions not in self._in_force & release.additions:
+            self._skip(entry, "call not in force")
+            return REFUSED
         if run is None:
-            is_slow = action in (Action.SPIN, Action.SLEEP)
+            is_slow = call.action in (Action.SPIN, Action.SLEEP)
             self._ledger.require(is_slow, Property.ADMITTED_RUN, f"{entry} did not run there")
             self._ledger.counts["skipped: known to be slow"] += 1
             return TOO_SLOW
+        tip = (
+            None if call.is_resale else _read(Addition.ARGUMENT, call.tip, self._defaults, release)
+        )
+        contents = _as_read(self._state, self._defaults, release)
         self._require_seen(
             entry,
-            (run.contents, run.time_ms, run.version, run.caller),
-            (self._state, entry.time_ms, self._version, _caller_of(entry)),
+            (run.contents, run.tip, run.time_ms, run.version, run.caller),
+            (contents, tip, entry.time_ms, self._version, _caller_of(entry)),
         )
-        match action:
+        self.tips[call.request] = tip
+        match call.action:
             case Action.REJECT:
                 return "Rejected", run.token
             case Action.RAISE:
                 return "CommandFailed", run.token
             case Action.SPIN:
                 return TOO_SLOW
-            case Action.DONATE if run.code_version > 1 and self._version != 2:
+            case Action.DONATE if release.version > 1 and self._version != 2:
                 self._ledger.counts["writes beyond the version"] += 1
-                return "CommandFailed", 0
+                return REFUSED if self._version < 2 else ("CommandFailed", 0)
             case Action.LOOK:
                 pass
             case Action.REFUND:
-                self._state = self._state._replace(seats=self._seats_without(seat))
-                self.timers.pop(str(seat), None)
+                self._state = self._state._replace(seats=self._seats_without(call.seat))
+                self.timers.pop(str(call.seat), None)
             case _:
-                self._sell(seat, run)
-                if action == Action.DONATE and self._version == 2:
-                    self._state = self._state._replace(donations=self._state.donations + 1)
-                if later is not None:
-                    self.timers[str(seat)] = entry.time_ms + 1 + run.token % 500, later, 0
+                return self._sell(entry, call, run)
         return run.token
 
-    def _seats_without(self, seat: int) -> tuple[tuple[int, int, int], ...]:
-        return tuple(each for each in self._state.seats if each[0] != seat)
+    def _require_may_lead(self, entry: Entry[Any], release: Release) -> None:
+        """Require that a leader's code fits, and that the defaults of all its state are recorded."""
+        fits = release.fits(Release(self._version, self._in_force))
+        self._ledger.require(fits, Property.VERSION_IN_FORCE, f"{release} judged {entry}")
+        early = release.additions & ~self._in_force & _WITH_DEFAULTS
+        detail = f"{release} judged {entry} with the defaults {self._defaults}"
+        self._ledger.require({*early} <= self._defaults.keys(), Property.RECORDED_DEFAULT, detail)
+        is_edited = any(
+            self._defaults.get(it, release.default) != release.default for it in release.additions
+        )
+        self._ledger.counts["runs with an edited default"] += is_edited
 
-    def _sell(self, seat: int, run: Run) -> None:
-        state = self._state
-        sales = sum(count for number, _, count in state.seats if number == seat)
+    def _seats_without(self, number: int) -> tuple[Seat, ...]:
+        return tuple(each for each in self._state.seats if each.number != number)
+
+    def _sell(self, entry: Entry[Any], call: Call, run: Run) -> Outcome:
+        state, release, action = self._state, run.contents.release, call.action
+        has, value = release.additions, run.token % ADDED_VALUES
+        new = Seat(call.seat, row=release.default if Addition.FIELD in has else None)
+        seat = next((each for each in state.seats if each.number == call.seat), new)
+        row = value if action == Action.NUMBER and Addition.FIELD in has else seat.row
+        waiting = value if action == Action.WAIT and Addition.ATTRIBUTE in has else state.waiting
+        is_box = seat.is_box or (action == Action.BOX and Addition.MEMBER in has)
+        stored = {Addition.FIELD: row, Addition.ATTRIBUTE: waiting, Addition.MEMBER: is_box or None}
+        if call.later is not None and not call.is_resale and Addition.ARGUMENT in has:
+            stored[Addition.ARGUMENT] = release.default  # The timer holds it.
+        for addition in ~self._in_force:
+            if stored.pop(addition, None) not in (None, self._defaults.get(addition)):
+                self._ledger.counts["writes of an addition refused"] += 1
+                return REFUSED
+        self._ledger.counts["writes of an addition"] += (row, waiting, is_box) != (
+            seat.row,
+            state.waiting,
+            seat.is_box,
+        )
+        seat = Seat(call.seat, run.token, seat.sales + 1, stored.get(Addition.FIELD), is_box)
         self._state = state._replace(
-            seats=(*self._seats_without(seat), (seat, run.token, sales + 1)),
+            seats=(*self._seats_without(call.seat), seat),
             recent=(*state.recent, run.token)[-RECENT_SALES:],
-            takings=state.takings + run.price,
+            takings=state.takings + run.price + (run.tip or 0),
+            donations=state.donations + (action == Action.DONATE and self._version == 2),
+            waiting=stored.get(Addition.ATTRIBUTE),
         )
         self._emit(run.token)
+        if call.later is not None:
+            has_tip = Addition.ARGUMENT in self._in_force and not call.is_resale
+            tip = release.default if has_tip else None
+            timer = Call(0, call.seat, call.later, None, tip, call.is_resale)
+            self.timers[str(call.seat)] = entry.time_ms + 1 + run.token % 500, timer, 0
+        return run.token
 
     def _emit(self, token: int) -> None:
         self._state = self._state._replace(revision=self._state.revision + 1)
@@ -241,6 +373,23 @@ class ReferenceOffice:
     def _require_seen(self, entry: Entry[Any], seen: object, expected: object) -> None:
         if seen != expected:
             self._ledger.fail(Property.TIP, f"{entry} ran on {seen}; expected {expected}")
+
+
+def _read(
+    addition: Addition, value: int | None, defaults: dict[Addition, int], release: Release
+) -> int | None:
+    """Return what some code gets for a value that may be left out. Its own default comes last."""
+    if addition not in release.additions:
+        return None
+    return defaults.get(addition, release.default) if value is None else value
+
+
+def _as_read(state: Contents, defaults: dict[Addition, int], release: Release) -> Contents:
+    seats = (
+        it._replace(row=_read(Addition.FIELD, it.row, defaults, release)) for it in state.seats
+    )
+    waiting = _read(Addition.ATTRIBUTE, state.waiting, defaults, release)
+    return state._replace(seats=tuple(seats), waiting=waiting, release=release)
 
 
 def _caller_of(entry: Entry[Any]) -> str:

@@ -7,6 +7,7 @@ themselves, without the code under test.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import reduce
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +18,7 @@ from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.session_header import SessionOp, unwrap
 from tests.simulation.checks.ledger import Ledger
+from tests.simulation.checks.release import Release, release_of
 from tests.simulation.checks.violation import Property
 
 __all__ = [
@@ -25,8 +27,8 @@ __all__ = [
     "check_commands",
     "check_outside_migration",
     "newest_record",
+    "release_in_force",
     "required_version",
-    "version_in_force",
 ]
 
 NEWEST_VERSION: Final = 3
@@ -49,25 +51,29 @@ def newest_record(
     return record
 
 
-def version_in_force(ledger: Ledger) -> int:
-    """Return the highest version that any cluster has committed."""
-    versions = (newest_record(each.committed).version for each in ledger.clusters.values())
-    return max(versions, default=1)
+def release_in_force(ledger: Ledger) -> Release:
+    """Return the highest version and all additions that are in force in some cluster."""
+    records = (newest_record(each.committed) for each in ledger.clusters.values())
+    return reduce(Release.union, map(release_of, records), Release())
 
 
-def check_activation(ledger: Ledger, entry: Entry[Any], configuration: Configuration) -> None:
-    """Require that a leader appends a version only after every member has been started with it.
+def check_activation(
+    ledger: Ledger, entry: Entry[Any], before: MachineRecord, configuration: Configuration
+) -> None:
+    """Require that a leader changes the schema only after every member has been started with the new one.
 
     A member may have been rolled back since, if the leader has yet to notice that its bond has ended.
     """
-    version = newest_record([entry]).version
-    ledger.counts["activations"] += 1
+    old, new = release_of(before), release_of(newest_record([entry]))
+    if old == new:
+        return  # It ends the hooks of a new cluster or a discarded migration, or only adds defaults.
+    ledger.counts["activations" if new.version > old.version else "changes without a version"] += 1
     for member in configuration.members:
-        newest = ledger.newest_code.get(member.replica.peer, 1)
+        started = ledger.releases[member.replica.peer]
         ledger.require(
-            newest >= version,
+            any(it.version >= new.version and it.additions == new.additions for it in started),
             Property.ALL_MEMBERS_UPGRADED,
-            f"{entry} activates version {version}, but {member.replica} has only run {newest}",
+            f"{entry} activates {new}, but {member.replica} has only run {sorted(map(str, started))}",
         )
 
 

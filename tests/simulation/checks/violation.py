@@ -59,6 +59,8 @@ class Property(StrEnum):
     # Rolling upgrades.
     ALL_MEMBERS_UPGRADED = "Activation Waits for Every Member"
     VERSION_IN_FORCE = "Replicas Follow the Version in Force"
+    FITTING_CODE_RUNS = "Only Code That Does Not Fit Is Stopped"
+    RECORDED_DEFAULT = "Recorded Default Never Changes"
 
     # A `Machine`, whose commands run only on the leader.
     TIP = "Tip Equals the Applied State"

@@ -69,5 +69,7 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.ADMITTED_RUN,
         Property.COMMITTED_RUNS,
         Property.WHOLE_MIGRATION,
+        Property.FITTING_CODE_RUNS,
+        Property.RECORDED_DEFAULT,
     }
     assert needed <= {which for bug in BUGS for which in bug.detected_by}

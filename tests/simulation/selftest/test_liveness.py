@@ -34,7 +34,7 @@ def test_probe_is_retried_if_node_rejects_it(error: type[MosaikError]) -> None:
     node.loop.as_running = nullcontext
     node.group.execute.side_effect = error("not now")
 
-    liveness._probe(Mock(scheduler=scheduler), node, probes)
+    liveness._probe(Mock(scheduler=scheduler, scenario=Mock(machine=False)), node, probes)
     assert probes == {node: 0}
     scheduler.run_until(1.0)
     assert not probes, "the next poll must probe the node again"

@@ -1,7 +1,8 @@
 """The workload of `Scenario.machine`: every way to call a `Machine`, with each answer checked by its model.
 
 Each member calls its own handle, and one further process has a `Client`. Calls do not wait for each other,
-so an isolated leader keeps running commands that never commit.
+so an isolated leader keeps running commands that never commit. Each process uses all that its own code has,
+whether or not that is in force. The client has either no addition or every one.
 """
 
 from __future__ import annotations
@@ -26,14 +27,23 @@ from mosaik.errors import (
     PermissionDenied,
     QueryOffline,
     Rejected,
+    VersionNotInForce,
 )
 from mosaik.groups import Consistency, Group
 from mosaik.machines.protocol.events import EventRequest
 from mosaik.primitives.access import Access
 from mosaik.primitives.position import Applied
 from tests.simulation.checks import Property
-from tests.simulation.checks.reference_office import Action, Outcome, ReferenceOffice, is_failure
-from tests.simulation.world.box_office import BoxOffice
+from tests.simulation.checks.reference_office import (
+    REFUSED,
+    Action,
+    Call,
+    Outcome,
+    ReferenceOffice,
+    is_failure,
+)
+from tests.simulation.checks.release import ALL_ADDITIONS, Addition, Release
+from tests.simulation.world.box_office import BoxOffice, office_of
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
@@ -45,16 +55,23 @@ _Handle = _Member | Client[Any, Any, Any]
 
 _SEATS: Final = 4
 _WEIGHTS: Final = {
-    Action.SELL: 60,
+    Action.SELL: 40,
     Action.LOOK: 5,
     Action.REFUND: 10,
     Action.REJECT: 10,
     Action.RAISE: 10,
     Action.DONATE: 8,
+    Action.NUMBER: 7,
+    Action.WAIT: 7,
+    Action.BOX: 6,
     Action.SPIN: 1,
     Action.SLEEP: 0.3,
 }
 _TIMER_RATE: Final = 0.3
+#: The fraction of calls that use the added command, and the added argument, in code that has it.
+_ADDITION_RATE: Final = 0.15
+#: No release has this default.
+_TIP: Final = 50
 # All times are in virtual seconds.
 _TIMEOUTS: Final = (0.5, 2.0, 6.0)
 _FINISH_TIMEOUT: Final = 30.0
@@ -73,9 +90,11 @@ class OfficeWorkload:
         self._serial: Final = count(1)
         self._calls: Final[dict[asyncio.Task[None], str]] = {}
         #: The commands that were sent under a key, which any process may repeat.
-        self._keyed: Final[list[tuple[str, Any]]] = []
+        self._keyed: Final[list[tuple[str, Call]]] = []
         #: By request: the only index at which it may be admitted, or None if it was refused.
         self._promised: Final[dict[int, int | None]] = {}
+        #: The requests that the client may have refused without sending them.
+        self._refused: Final = set[int]()
         #: Lists of requests that were sent in this order through one handle.
         self._sequences: Final[list[list[int]]] = []
         self._caller_number = 0
@@ -84,6 +103,8 @@ class OfficeWorkload:
         """Start the client and the members' calls."""
         self.active = True
         process = SimClient(self._world, "c1", self._run_client)
+        process.release = Release(additions=self._rng.choice((Addition.NONE, ALL_ADDITIONS)))
+        self._world.ledger.releases[process.peer].add(process.release)
         self._world.client_processes.append(process)
         process.start()
         self._call_member()
@@ -140,67 +161,94 @@ class OfficeWorkload:
 
     # -- commands -----------------------------------------------------------------------------------
 
-    def _draw_command(self) -> Any:
-        rng = self._rng
+    def _code(self, handle: _Handle) -> type[BoxOffice]:
+        if isinstance(handle, Client):
+            return office_of(self._world.client_processes[0].release)
+        machine = handle._running.host.machine
+        assert isinstance(machine, BoxOffice)
+        return type(machine)
+
+    def _draw_call(self, handle: _Handle) -> Call:
+        rng, additions = self._rng, self._code(handle).release.additions
         action, later = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()), k=2)
         timer = later if rng.random() < _TIMER_RATE else None
-        return BoxOffice.serve(next(self._serial), rng.randrange(_SEATS), action, timer)
+        call = Call(next(self._serial), rng.randrange(_SEATS), action, timer)
+        if Addition.COMMAND in additions and rng.random() < _ADDITION_RATE:
+            return call._replace(is_resale=True)
+        if Addition.ARGUMENT in additions and rng.random() < _ADDITION_RATE:
+            return call._replace(tip=_TIP)
+        return call
 
-    def _draw_sequence(self, most: int) -> list[Any]:
-        commands = [self._draw_command() for _ in range(self._rng.randint(1, most))]
-        self._sequences.append([each.request for each in commands])
-        return commands
+    def _draw_sequence(self, handle: _Handle, most: int) -> list[Call]:
+        calls = [self._draw_call(handle) for _ in range(self._rng.randint(1, most))]
+        self._sequences.append([each.request for each in calls])
+        return calls
 
     async def _execute(self, handle: _Handle) -> None:
         timeout = self._rng.choice(_TIMEOUTS)
-        for command in self._draw_sequence(3):
-            call = partial(handle.execute, command, timeout=timeout)
-            self._start("a handle", partial(self._expect, command, call))
+        for call in self._draw_sequence(handle, 3):
+            send = partial(handle.execute, self._code(handle).command_for(call), timeout=timeout)
+            self._start("a handle", partial(self._expect, handle, call, send))
 
     async def _execute_many(self, handle: _Handle) -> None:
-        commands = self._draw_sequence(6)
+        calls = self._draw_sequence(handle, 6)
+        commands = [self._code(handle).command_for(each) for each in calls]
         try:
             results = list((await handle.execute_many(commands)).results)
         except BatchRejected as error:
             results = error.results
         except Offline:
-            self._promised.update({each.request: None for each in commands})
+            self._promised.update({each.request: None for each in calls})
             raise
-        for command, result in zip(commands, results, strict=True):
-            self._check_outcome(command, result)
+        for call, result in zip(calls, results, strict=True):
+            self._check_outcome(handle, call, result)
 
     async def _execute_with_key(self, handle: _Handle) -> None:
-        """Use a new key, repeat a recent command, or misuse its key for another one."""
-        roll, command = self._rng.random(), self._draw_command()
-        key = str(command.request)
+        """Use a new key, repeat a recent call of any code, or misuse its key for another one."""
+        roll, call, code = self._rng.random(), self._draw_call(handle), self._code(handle)
+        key = str(call.request)
         if self._keyed and roll < 0.6:
             key, earlier = self._rng.choice(self._keyed[-4:])
-            command = command if roll < 0.1 else earlier
-        self._keyed.append((key, command))
+            if roll >= 0.1 and earlier.additions in code.release.additions:
+                call = earlier
+        self._keyed.append((key, call))
         try:
-            applied = await handle.execute(command, idempotency_key=key)
+            applied = await handle.execute(code.command_for(call), idempotency_key=key)
         except IdempotencyConflict:
-            others = [each for used, each in self._keyed if used == key and each != command]
+            others = [it for used, it in self._keyed if used == key and self._may_differ(it, call)]
             outcomes = [it for each in others for it in self._model.outcomes[each.request].values()]
             is_taken = not all(map(is_failure, outcomes))
             self._world.require(is_taken, Property.COMMITTED_RUNS, f"the key {key} is not taken")
-        except (Rejected, CommandFailed) as error:
-            self._check_outcome(command, error)
+        except (Rejected, CommandFailed, VersionNotInForce) as error:
+            self._check_outcome(handle, call, error)
         else:
-            self._check_outcome(command, applied.result, int(applied))
+            self._check_outcome(handle, call, applied.result, int(applied))
+
+    def _may_differ(self, first: Call, second: Call) -> bool:
+        """Return True unless every release makes the same command of both calls.
+
+        Leaving out the argument is the same as passing its default, unless the group was started with it.
+        """
+        started = [it for each in self._world.ledger.releases.values() for it in each]
+        tips = {it.default if Addition.ARGUMENT in it.additions else None for it in started}
+        if Addition.ARGUMENT not in self._model.initial_additions:
+            tips.discard(None)
+        return first != second or (not first.additions and len(tips) > 1)
 
     async def _feed(self, group: _Member) -> None:
-        async def feed(command: Any) -> None:
-            self._promised[command.request] = int(await group.feed(command))
+        async def feed(call: Call) -> None:
+            command = self._code(group).command_for(call)
+            self._promised[call.request] = int(await group.feed(command))
             self._world.ledger.counts["commands fed"] += 1
 
-        for command in self._draw_sequence(4):
-            self._start("a member", partial(feed, command))
+        for call in self._draw_sequence(group, 4):
+            self._start("a member", partial(feed, call))
 
     async def _execute_as_caller(self, group: _Member) -> None:
         """Do what a member does for a credential, sometimes right behind its revocation."""
         requests, caller = group._requests, f"caller {self._caller_number}"
-        command = self._draw_command()
+        call = self._draw_call(group)
+        command = self._code(group).command_for(call)
 
         async def revoke() -> None:
             group._require_writable()
@@ -216,43 +264,55 @@ class OfficeWorkload:
             self._start("a member", partial(revoke))
         if caller in self._model.revoked and self._rng.random() < 0.5:
             self._caller_number += 1
-        self._start("a member", partial(self._expect, command, execute, caller))
+        self._start("a member", partial(self._expect, group, call, execute, caller))
 
     async def _expect(
-        self, command: Any, call: Callable[[], Awaitable[Applied[Any]]], caller: str = ""
+        self,
+        handle: _Handle,
+        call: Call,
+        send: Callable[[], Awaitable[Applied[Any]]],
+        caller: str = "",
     ) -> None:
         try:
-            applied = await call()
+            applied = await send()
         except Offline:
-            self._promised[command.request] = None
+            self._promised[call.request] = None
             raise
         except PermissionDenied:
             is_revoked = caller in self._model.revoked
             self._world.require(is_revoked, Property.COMMITTED_RUNS, f"{caller!r} is not revoked")
-            self._promised[command.request] = None
-        except (Rejected, CommandFailed) as error:
-            self._check_outcome(command, error)
+            self._promised[call.request] = None
+        except (Rejected, CommandFailed, VersionNotInForce) as error:
+            self._check_outcome(handle, call, error)
         else:
-            self._check_outcome(command, applied.result, int(applied))
+            self._check_outcome(handle, call, applied.result, int(applied))
 
     def _check_outcome(
-        self, command: Any, result: int | Rejected | CommandFailed, index: int = 0
+        self, handle: _Handle, call: Call, result: int | Exception, index: int = 0
     ) -> None:
         """Require that the outcome is committed by now. Errors and batches name no index."""
-        counts, committed = self._world.ledger.counts, self._model.outcomes[command.request]
+        counts, model = self._world.ledger.counts, self._model
+        committed = model.outcomes[call.request]
         counts["acknowledged"] += 1
         outcome: Outcome
-        if isinstance(result, Rejected | CommandFailed):
-            counts[f"error: {type(result).__name__}"] += 1
-            outcome = type(result).__name__, int(str(result).partition("token ")[2] or 0)
+        if isinstance(result, Exception):
+            name = REFUSED[0] if isinstance(result, VersionNotInForce) else type(result).__name__
+            counts[f"error: {name}"] += 1
+            outcome = name, int(str(result).partition("token ")[2] or 0)
         else:
             outcome = result
-        self._world.trace(f"request {command.request} -> {outcome}")
+        self._world.trace(f"request {call.request} -> {outcome}")
+        if outcome == REFUSED and call.additions and isinstance(handle, Client):
+            self._refused.add(call.request)  # A client sends nothing that its member's code lacks.
+            return
         self._world.require(
             committed.get(index) == outcome if index else outcome in committed.values(),
             Property.COMMITTED_RUNS,
-            f"{command} got {outcome} at index {index or 'unknown'}; committed are {committed}",
+            f"{call} got {outcome} at index {index or 'unknown'}; committed are {committed}",
         )
+        if call.tip is not None and isinstance(outcome, int):
+            tip = model.tips[call.request]
+            self._world.require(tip == call.tip, Property.COMMITTED_RUNS, f"{call} ran with {tip}")
 
     # -- queries and watches ------------------------------------------------------------------------
 
@@ -260,7 +320,7 @@ class OfficeWorkload:
         """Query the whole state, and wait for the events that follow it."""
         world, consistency = self._world, self._rng.choice((Consistency.STRONG, Consistency.WEAK))
         committed = len(self._model.states) - 1
-        answer = await handle.query_at(BoxOffice.contents(), consistency)
+        answer = await handle.query_at(self._code(handle).contents(), consistency)
         contents, index = answer.result, int(answer.state_position)
         world.ledger.counts["queries"] += 1
         world.require(
@@ -268,9 +328,10 @@ class OfficeWorkload:
             Property.READ_LINEARIZABLE,
             f"a strong query ran at index {index}, although {committed} was committed before",
         )
-        expected = self._model.states[index : index + 1]
+        model = self._model
+        expected = model.contents(index, contents.release) if index < len(model.states) else None
         world.require(
-            [contents] == expected,
+            contents == expected,
             Property.COMMITTED_RUNS,
             f"a query at index {index} saw {contents}; expected {expected}",
         )
@@ -305,6 +366,10 @@ class OfficeWorkload:
                 Property.ACKNOWLEDGED,
                 f"request {request} was promised index {promised}: {model.outcomes[request]}",
             )
+        for request in sorted(self._refused - {call.request for _, call in self._keyed}):
+            outcomes = model.outcomes[request]
+            detail = f"request {request} was refused: {outcomes}"
+            ledger.require({*outcomes.values()} <= {REFUSED}, Property.ACKNOWLEDGED, detail)
         for requests in self._sequences:
             found = [list(model.outcomes[each]) for each in requests]
             indices = [index for each in found for index in each]

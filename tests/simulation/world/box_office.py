@@ -1,28 +1,33 @@
-"""The `Machine` of a scenario with `Scenario.machine`. Its model is `ReferenceOffice`."""
+"""The `Machine` of a scenario with `Scenario.machine`, in each release. Its model is `ReferenceOffice`."""
 
-from __future__ import annotations
-
+# Annotations are evaluated at once, because those of a release name its own classes.
 import asyncio
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
-from typing import Annotated, Final
+from enum import Enum
+from functools import cache
+from typing import Annotated, Any, ClassVar, Final
 
 from mosaik import Machine, Rejected, Retired, Since, Table, command, query
 from mosaik.machines import ApplyContext
 from tests.simulation.checks import MonitoredNode
 from tests.simulation.checks.reference_office import (
+    ADDED_VALUES,
     ARCHIVE_KEYS,
     MIGRATED_ROWS,
     RECENT_SALES,
     Action,
+    Call,
     Contents,
     Run,
+    Seat,
     action_of,
 )
+from tests.simulation.checks.release import Addition, Release
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
 
-__all__ = ["VERSIONS", "BoxOffice"]
+__all__ = ["BoxOffice", "office_of"]
 
 # In virtual seconds. The election timeout is 0.7 to 1, and the time limit 0.175.
 _SPIN_SECONDS: Final = 0.2
@@ -31,19 +36,16 @@ _SLEEP_SECONDS: Final = 1.2
 _MIGRATION_FAILURE_RATE: Final = 0.15
 
 
-@dataclass
-class _Seat:
-    token: int = 0
-    sales: int = field(init=False)
+class BoxOffice(Machine):
+    """What all releases share; see `office_of`.
 
-    def __post_init__(self) -> None:
-        self.sales = 0  # Decoding a row must not run this again.
+    It sells seats under random tokens. Each process has its own ``price``, as if its code differed.
+    """
 
+    release: ClassVar[Release]
+    seat_class: ClassVar[Any]
 
-class BoxOffice(Machine, name="box office"):
-    """Sells seats under random tokens. Each process has its own ``price``, as if its code differed."""
-
-    seats: OrderedDict[int, _Seat] = OrderedDict()
+    seats: OrderedDict[int, Any] = OrderedDict()
     recent: deque[int] = deque(maxlen=RECENT_SALES)
     archive: Table[int, int] = Table()
     takings: int = 0
@@ -51,25 +53,40 @@ class BoxOffice(Machine, name="box office"):
     def __init__(self, price: int = 0) -> None:
         self._price = price
 
-    @command
-    def serve(self, request: int, seat: int, action: Action, later: Action | None) -> int:
+    @classmethod
+    def command_for(cls, call: Call) -> Any:
+        """Return this release's command for a call, whose additions it must have."""
+        method = getattr(cls, "resell" if call.is_resale else "serve")
+        tip = {} if call.tip is None else {"tip": call.tip}
+        return method(call.request, call.seat, call.action, call.later, **tip)
+
+    def _serve(self, call: Call) -> int:
         """Return a new token. A sale also starts a timer for the action ``later``."""
         run, node = _process()
         token = run.entropy.getrandbits(31)
-        run.office(node.cluster_id).runs[self.context.cursor] = self._describe_run(token)
-        action = action_of(action, token, is_timer=request == 0)
+        run.office(node.cluster_id).runs[self.context.cursor] = self._describe_run(token, call.tip)
+        action = action_of(call.action, token, is_timer=call.request == 0)
         if action is Action.REFUND:
-            self.seats.pop(seat, None)
-            self.cancel(str(seat))
+            self.seats.pop(call.seat, None)
+            self.cancel(str(call.seat))
         elif action is not Action.LOOK:
-            self._sell(seat, token, later)
+            self._sell(call, token)
+        additions = self.release.additions
+        office: Any = self  # Only some releases have the added state.
         match action:
             case Action.REJECT:
                 raise Rejected(f"token {token}")
             case Action.RAISE:
                 raise ZeroDivisionError(f"token {token}")
-            case Action.DONATE:
-                self._donate()
+            case Action.DONATE if self.version > 1:
+                office.donations += 1  # Careless: it does not check the version in force.
+            case Action.NUMBER if Addition.FIELD in additions:
+                self.seats[call.seat].row = token % ADDED_VALUES
+            case Action.WAIT if Addition.ATTRIBUTE in additions:
+                office.waiting = token % ADDED_VALUES
+            case Action.BOX if Addition.MEMBER in additions:
+                seat = self.seats[call.seat]
+                seat.kind = seat.kind.__class__.BOX
             case Action.SPIN:
                 run.block(_SPIN_SECONDS, uses_cpu=True)
             case Action.SLEEP:
@@ -78,31 +95,33 @@ class BoxOffice(Machine, name="box office"):
                 pass
         return token
 
-    def _sell(self, seat: int, token: int, later: Action | None) -> None:
-        self.seats.setdefault(seat, _Seat()).token = token
+    def _sell(self, call: Call, token: int) -> None:
+        seat = call.seat
+        self.seats.setdefault(seat, self.seat_class()).token = token
         self.seats[seat].sales += 1
         self.seats.move_to_end(seat)
         self.recent.append(token)
-        self.takings += self._price
+        self.takings += self._price + (call.tip or 0)
         self.emit("", token)
-        if later is not None:
-            delay = (1 + token % 500) / 1000
-            self.schedule(BoxOffice.serve(0, seat, later, None), after=delay, key=str(seat))
-
-    def _donate(self) -> None:
-        """Do nothing, as this version has no donations."""
+        if call.later is not None:
+            timer = self.command_for(Call(0, seat, call.later, is_resale=call.is_resale))
+            self.schedule(timer, after=(1 + token % 500) / 1000, key=str(seat))
 
     @query
     def contents(self) -> Contents:
-        seats = tuple((number, seat.token, seat.sales) for number, seat in self.seats.items())
-        archive = tuple(self.archive.items())
+        seats = tuple(
+            Seat(number, it.token, it.sales, getattr(it, "row", None), it.kind.name == "BOX")
+            for number, it in self.seats.items()
+        )
         return Contents(
             seats,
             tuple(self.recent),
-            archive,
+            tuple(self.archive.items()),
             self.takings,
             self.event_revision,
             getattr(self, "donations", 0),
+            getattr(self, "waiting", None),
+            self.release,
         )
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
@@ -120,24 +139,71 @@ class BoxOffice(Machine, name="box office"):
             run.ledger.counts["migrations failed"] += 1
             raise ZeroDivisionError(f"token {token}")
 
-    def _describe_run(self, token: int) -> Run:
+    def _describe_run(self, token: int, tip: int | None = None) -> Run:
         context = self.context
         seen = self.contents(), context.time_ms, context.version, context.caller or ""
-        return Run(token, self._price, self.version, *seen)
+        return Run(token, self._price, tip, *seen)
 
 
-class _SecondOffice(BoxOffice, version=2):
-    donations: Annotated[int, Since(2)] = 0
+@cache
+def office_of(code: Release) -> type[BoxOffice]:
+    """Return the machine of a release. Version 2 adds ``donations`` with a mark, and version 3 retires it."""
+    additions, default = code.additions, code.default
 
-    def _donate(self) -> None:
-        self.donations += 1  # Careless: it does not check the version in force.
+    class Kind(Enum):
+        STALLS = "stalls"
+        if Addition.MEMBER in additions:
+            BOX = "box"
 
+    @dataclass
+    class StoredSeat:
+        token: int = 0
+        sales: int = field(init=False)
+        kind: Kind = Kind.STALLS
+        if Addition.FIELD in additions:
+            row: int = default
 
-class _ThirdOffice(_SecondOffice, version=3):
-    donations: Annotated[int, Since(2), Retired(3)] = 0
+        def __post_init__(self) -> None:
+            self.sales = 0  # Decoding a row must not run this again.
 
+    class Office(BoxOffice, name="box office", version=code.version):
+        release: ClassVar[Release] = code
+        seat_class: ClassVar[Any] = StoredSeat
 
-VERSIONS: Final = {1: BoxOffice, 2: _SecondOffice, 3: _ThirdOffice}
+        seats: OrderedDict[int, StoredSeat] = OrderedDict()
+        if code.version == 2:
+            donations: Annotated[int, Since(2)] = 0  # pyright: ignore[reportRedeclaration]
+        elif code.version == 3:
+            donations: Annotated[int, Since(2), Retired(3)] = 0  # type: ignore[no-redef]
+        if Addition.ATTRIBUTE in additions:
+            waiting: int = default
+
+        if Addition.ARGUMENT in additions:
+
+            @command
+            def serve(  # pyright: ignore[reportRedeclaration]
+                self,
+                request: int,
+                seat: int,
+                action: Action,
+                later: Action | None,
+                tip: int = default,
+            ) -> int:
+                return self._serve(Call(request, seat, action, later, tip))
+
+        else:
+
+            @command
+            def serve(self, request: int, seat: int, action: Action, later: Action | None) -> int:
+                return self._serve(Call(request, seat, action, later))
+
+        if Addition.COMMAND in additions:
+
+            @command
+            def resell(self, request: int, seat: int, action: Action, later: Action | None) -> int:
+                return self._serve(Call(request, seat, action, later, is_resale=True))
+
+    return Office
 
 
 def _process() -> tuple[RunContext, MonitoredNode]:

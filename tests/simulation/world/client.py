@@ -10,7 +10,8 @@ from mosaik.coordination import lease
 from mosaik.machines.key_value import KeyValue
 from mosaik.primitives.peer import SecretKey
 from tests.simulation.checks.key_value import HISTORY_EVENTS
-from tests.simulation.world.box_office import BoxOffice
+from tests.simulation.checks.release import Release
+from tests.simulation.world.box_office import office_of
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
 from tests.simulation.world.network import BALANCERS, SimTransport
@@ -33,6 +34,7 @@ class SimClient:
 
     Attributes:
         loop: The event loop of the process, or None while it is down.
+        release: Its code, in a scenario with `Scenario.machine`.
     """
 
     def __init__(self, context: RunContext, name: str, application: _Application) -> None:
@@ -40,6 +42,7 @@ class SimClient:
         self.name: Final = name
         self.peer: Final = bytes(self._secret.peer)
         self.loop: VirtualLoop | None = None
+        self.release = Release()
         self._context: Final = context
         self._application: Final = application
         self._running: tuple[SimTransport, Client[Any, Any, Any]] | None = None
@@ -63,7 +66,7 @@ class SimClient:
             if has_shared_name
             else rng.sample(context.addresses, 2),
             key=GROUP_KEY,
-            machine=BoxOffice()
+            machine=office_of(self.release)()
             if context.scenario.machine
             else KeyValue(history_events=HISTORY_EVENTS),
             node_name=self.name,

@@ -25,10 +25,11 @@ from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
 from mosaik.storage import writer
 from mosaik.transport.contract import CloseReason, Link
-from tests.simulation.checks import MonitoredNode, PlainStore
+from tests.simulation.checks import MonitoredNode, PlainStore, Property
+from tests.simulation.checks.release import Addition, Release
 from tests.simulation.checks.results import MachineState
-from tests.simulation.checks.versions import required_version, version_in_force
-from tests.simulation.world.box_office import VERSIONS
+from tests.simulation.checks.versions import release_in_force, required_version
+from tests.simulation.world.box_office import office_of
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.disk import SimDisk
 from tests.simulation.world.key_value import RecordingKeyValue
@@ -169,7 +170,8 @@ class SimNode(MonitoredNode):
         terminated: Whether the group has terminated in the current process.
         join_gap: Seconds for which the next process runs only another group. None draws them.
         starts: Number of times that the process was started.
-        code_version: The machine version with which the next process starts.
+        release: The code with which the next process starts.
+        auto_upgrade: That setting of the process.
         fixed_through: The `RecordingMap.fixed_through` of the next process.
     """
 
@@ -191,8 +193,8 @@ class SimNode(MonitoredNode):
         self.observer = self.closing = self.terminated = False
         self.join_gap: float | None = None
         self.starts = 0
-        self.code_version = 1
-        self._started_version = 1
+        self.release = self._started_release = Release()
+        self.auto_upgrade = True
         self.fixed_through = 0
         self._context: Final = context
         self._listener: Final = listener
@@ -252,14 +254,14 @@ class SimNode(MonitoredNode):
         return self.group._running.host.applier.applied  # pyright: ignore[reportPrivateUsage]  # the public index lags behind
 
     @property
-    def running_version(self) -> int:
-        """The machine version of the running process, or else of the next one."""
-        return self.code_version if self.group is None else self._started_version
+    def running_release(self) -> Release:
+        """The code of the running process, or else of the next one."""
+        return self.release if self.group is None else self._started_release
 
     def knows(self, request: object) -> bool:
         """Return whether the node's code has this command or query."""
         upgrades = self._context.scenario.upgrades
-        return not upgrades or required_version(request) <= self.running_version
+        return not upgrades or required_version(request) <= self.running_release.version
 
     def record_machine(self) -> None:
         """Add the machine's state to `machine_states`, unless there is none or it is being restored."""
@@ -360,11 +362,10 @@ class SimNode(MonitoredNode):
             await asyncio.sleep(gap)  # virtual time
 
     def _create_machine(self) -> StateMachine[Any, Any, Any]:
-        self._started_version = self.code_version
-        newest = self._context.ledger.newest_code
-        newest[self.peer] = max(self.code_version, newest.get(self.peer, 1))
+        self._started_release = self.release
+        self._context.ledger.releases[self.peer].add(self.release)
         if self._context.scenario.machine:
-            return VERSIONS[self.code_version](price=self._context.rng.randint(1, 99))
+            return office_of(self.release)(price=self._context.rng.randint(1, 99))
         if self._context.scenario.coordination:
             self.key_value = RecordingKeyValue(self._context, self.name)
             return self.key_value
@@ -378,11 +379,13 @@ class SimNode(MonitoredNode):
     def _create_map(self) -> RecordingMap:
         if not self._context.scenario.upgrades:
             return RecordingMap(self.record_machine, self._on_restore)
-        return VersionedMap(self.code_version, self.record_machine, self._on_restore)
+        return VersionedMap(self.release.version, self.record_machine, self._on_restore)
 
     def _consensus_config(self) -> ConsensusConfig:
         """Return the group's configuration, with timeouts at about a third of the defaults."""
         scenario = self._context.scenario
+        is_manual = scenario.upgrades and self._context.rng.random() < _MANUAL_UPGRADE_RATE
+        self.auto_upgrade = not is_manual
         return ConsensusConfig(
             heartbeat_interval=0.2,
             election_timeout=0.7,
@@ -394,9 +397,7 @@ class SimNode(MonitoredNode):
             max_voters=scenario.max_voters,
             dead_voter_timeout=6.0,
             leadership=Observer() if self.observer else None,
-            auto_upgrade=not (
-                scenario.upgrades and self._context.rng.random() < _MANUAL_UPGRADE_RATE
-            ),
+            auto_upgrade=self.auto_upgrade,
         )
 
     def _on_terminated(self, loop: VirtualLoop, _: object) -> None:
@@ -409,10 +410,8 @@ class SimNode(MonitoredNode):
         reason = "on request" if cause is None else type(cause).__name__
         context.trace(f"{self.name}: group terminated: {reason}")
         context.ledger.counts[f"terminated: {reason}"] += 1
-        in_force = version_in_force(context.ledger)
-        is_too_old = isinstance(cause, GroupMismatch) and "with code of version" in str(cause)
-        if is_too_old and self.running_version < in_force:
-            self.code_version = max(self.code_version, in_force)  # The remedy that the error names.
+        if isinstance(cause, GroupMismatch):
+            self._replace_refused_code(cause)
             self._listener.on_terminated(self, cause)
         elif isinstance(cause, ApplyError) and isinstance(cause.__cause__, ZeroDivisionError):
             self._listener.on_terminated(self, cause)
@@ -420,6 +419,21 @@ class SimNode(MonitoredNode):
             context.report_error(cause, f"{self.name}: the group terminated")
         else:
             self._listener.on_terminated(self, cause)
+
+    def _replace_refused_code(self, error: GroupMismatch) -> None:
+        """Require that the rules refuse this code, and deploy what it lacks, as the error says."""
+        context, running = self._context, self.running_release
+        in_force = release_in_force(context.ledger)
+        is_refused = not running.fits(in_force)
+        if not is_refused and context.scenario.machine:
+            model = context.office(self.cluster_id)
+            model.catch_up()
+            is_held = self.applied_index in model.holds_resale
+            is_refused = is_held and Addition.COMMAND not in running.additions
+            context.ledger.counts["stopped for a timer"] += is_refused
+        detail = f"{self.name} runs {running}, and {in_force} is in force: {error}"
+        context.require(is_refused, Property.FITTING_CODE_RUNS, detail)
+        self.release = self.release.union(in_force)
 
     def crash(self, *, persist_write: bool | None = None, power_loss: bool = False) -> None:
         """Kill the process, unless it is already down. Queued writes are lost.

@@ -23,6 +23,7 @@ from mosaik.machines.machine.replication.leader import evaluator, tip
 from mosaik.machines.machine.rows.store import Rows
 from tests.simulation.checks import MonitoredNode, Property
 from tests.simulation.checks.reference_office import FIRST_RETRY_MS, MAX_RETRY_MS
+from tests.simulation.checks.release import Release
 from tests.simulation.world.box_office import BoxOffice
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
@@ -39,6 +40,7 @@ class OfficeMonitor:
         self._context: Final = context
         self._tips: Final[dict[tuple[bytes, int, int], _State]] = {}
         self._applied: Final[dict[tuple[bytes, int, int], _State]] = {}
+        self._read: Final[set[tuple[bytes, int, Release]]] = set()
 
     def patches(self) -> list[tuple[Any, str, Any]]:
         """Return the attributes to replace for the run."""
@@ -48,6 +50,9 @@ class OfficeMonitor:
         def evaluate_and_record(
             this: tip.Tip, payloads: list[bytes], position: Position, timeout: float
         ) -> Sequence[bytes]:
+            machine = this._applier.machine
+            assert isinstance(machine, BoxOffice)
+            self._context.office(self._node.cluster_id).leaders[position.term] = machine.release
             entries = evaluate(this, payloads, position, timeout)
             self._context.ledger.counts["slices cut short"] += len(entries) < len(payloads)
             self._record_tip(this, position)
@@ -108,21 +113,29 @@ class OfficeMonitor:
         key = node.cluster_id, applier.last_id.term, index
         revision = runner.history.revision
         state = _state(runner.rows, revision, applier.version, applier.sessions, applier._time_ms)
-        if key in self._applied:
-            self._require_equal(Property.MACHINES_EQUAL, index, state, self._applied[key])
-            return
-        self._applied[key] = state
-        if key in self._tips:
+        first = self._applied.setdefault(key, state)
+        self._require_equal(Property.MACHINES_EQUAL, index, state, first)
+        if first is state and key in self._tips:
             ledger.counts["tips compared"] += 1
             self._require_equal(Property.TIP, index, state, self._tips.pop(key))
+        assert isinstance(host.machine, BoxOffice)
+        self._check_contents(host.machine, index)
+
+    def _check_contents(self, machine: BoxOffice, index: int) -> None:
+        """Compare a state with the model once per release. Two releases could read equal rows differently."""
+        node = self._node
+        if (key := (node.cluster_id, index, machine.release)) in self._read:
+            return
+        self._read.add(key)
         model = self._context.office(node.cluster_id)
         model.catch_up()
         try:
-            contents = host.machine.query(BoxOffice.contents())._asdict()
+            contents = machine.query(type(machine).contents())._asdict()
         except CodecError as error:
-            ledger.fail(Property.COMMITTED_RUNS, f"{node.name} at index {index}: {error}")
+            detail = f"{node.name} at index {index}: {error}"
+            self._context.ledger.fail(Property.COMMITTED_RUNS, detail)
         else:
-            expected = model.states[index]._asdict()
+            expected = model.contents(index, machine.release)._asdict()
             self._require_equal(Property.COMMITTED_RUNS, index, contents, expected)
 
     def _require_equal(self, which: Property, index: int, state: _State, expected: _State) -> None:

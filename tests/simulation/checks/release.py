@@ -1,0 +1,96 @@
+"""The releases of the simulated application, and what a record in the log has of them.
+
+The checks read a record's items themselves, without the comparison under test.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode
+from enum import Flag, auto
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+import msgspec
+
+from mosaik.machines.machine.evaluation.effects import decode_effects
+from mosaik.primitives.machine_record import MachineRecord
+
+__all__ = ["ALL_ADDITIONS", "DEFAULTS", "Addition", "Release", "defaults_of", "release_of"]
+
+
+class Addition(Flag):
+    """What a release of the simulated `Machine` may add without a version or a mark."""
+
+    NONE = 0
+    #: The command ``resell``.
+    COMMAND = auto()
+    #: The optional argument ``tip`` of the command ``serve``.
+    ARGUMENT = auto()
+    #: The field ``row`` of a stored seat.
+    FIELD = auto()
+    #: The attribute ``waiting``.
+    ATTRIBUTE = auto()
+    #: The member ``BOX`` of a stored enum.
+    MEMBER = auto()
+
+
+ALL_ADDITIONS: Final = ~Addition.NONE
+DEFAULTS: Final = (1, 2, 3)
+
+
+class Release(NamedTuple):
+    """The code of a process. ``default`` is that of its added argument, field and attribute."""
+
+    version: int = 1
+    additions: Addition = Addition.NONE
+    default: int = DEFAULTS[0]
+
+    def covers(self, other: Release) -> bool:
+        """Return True if this release has all that the other has. Defaults do not count."""
+        return self.version >= other.version and other.additions in self.additions
+
+    def fits(self, in_force: Release) -> bool:
+        """Return True if a member may run this release, provided that no timer needs its missing command."""
+        return self.covers(in_force.without(Addition.COMMAND))
+
+    def union(self, other: Release) -> Release:
+        """Return this release with all that the other has."""
+        version = max(self.version, other.version)
+        return Release(version, self.additions | other.additions, self.default)
+
+    def without(self, addition: Addition) -> Release:
+        return self._replace(additions=self.additions & ~addition)
+
+    def __str__(self) -> str:
+        names = "".join(f" + {each.name}" for each in self.additions).lower()
+        return f"version {self.version}{names}"
+
+
+@lru_cache(maxsize=64)
+def release_of(record: MachineRecord) -> Release:
+    """Return the version and the additions that a record puts in force."""
+    paths = [path for path, _ in record.schema]
+    stored = {name for path, text in record.types if path[0] == "#" for name in json.loads(text)}
+    found = {
+        Addition.COMMAND: any("resell" in path for path in paths),
+        Addition.ARGUMENT: any(path.endswith(".tip") for path in paths),
+        Addition.FIELD: "row" in stored,
+        Addition.ATTRIBUTE: "waiting" in stored,
+        Addition.MEMBER: "BOX" in stored,
+    }
+    return Release(record.version, Addition(sum(it.value for it in found if found[it])))
+
+
+def defaults_of(record: MachineRecord) -> dict[Addition, int]:
+    """Return the defaults that a record holds for additions, which need not be in force."""
+    defaults: dict[Addition, int] = {}
+    for name, text in record.defaults:
+        if name == "=waiting":
+            (change,) = decode_effects(b64decode(text)).changes
+            defaults[Addition.ATTRIBUTE] = change[-1]
+        elif name.startswith(".") and name.endswith(".row"):
+            (defaults[Addition.FIELD],) = msgspec.msgpack.decode(b64decode(text))
+        elif name.startswith("+") and name.endswith(".tip"):
+            defaults[Addition.ARGUMENT] = msgspec.msgpack.decode(b64decode(text))
+    return defaults
