@@ -1,0 +1,1 @@
+"""Random chains of edits to a `Machine`, each rolled through three members. `chain` has the theory."""

@@ -1,0 +1,71 @@
+"""`Application`: the running code of a release, and its conversion between plain values and objects."""
+
+import json
+import sys
+from enum import Enum
+from types import ModuleType
+from typing import Any, cast
+
+from mosaik import Rejected
+from tests.groups.upgrades.chains.release import Plain, Record, Release, is_set_after_init, type_of
+
+
+class Application:
+    """The module of a release. `close` unloads it."""
+
+    def __init__(self, release: Release) -> None:
+        self.release = release
+        self.number = release.number
+        self.features = release.features()
+        self._module = ModuleType(f"chained_shop_{release.number}")
+        sys.modules[self._module.__name__] = self._module  # Annotations are resolved there.
+        self._names: dict[str, Any] = vars(self._module)
+        self._names["APP"] = self
+        exec(release.source(), self._names)
+        self.shop: Any = self._names["Shop"]
+        self._roles = {self._names[it.name]: role for role, it in release.records.items()}
+
+    def close(self) -> None:
+        del sys.modules[self._module.__name__]
+
+    def parse(self, text: str, uses: list[str]) -> Any:
+        """Build a value for a command. A caller with other code may ask for what this code lacks."""
+        if not self.features.issuperset(uses):
+            raise Rejected("this release cannot build the value")
+        return self.build(json.loads(text))
+
+    def build(self, value: Plain) -> Any:
+        if not isinstance(value, dict):
+            return value
+        given = cast("dict[str, Plain]", value)
+        fields = {name: self.build(each) for name, each in given.items() if name != "@"}
+        if "@" not in given:
+            return fields
+        if type_of(given) == "Plan":
+            return self._names["Plan"][fields["name"]]
+        return self._construct(self.release.records[given["@"]], fields)
+
+    def _construct(self, record: Record, fields: dict[str, Any]) -> Any:
+        late = [it.name for it in record.fields if is_set_after_init(it, record.kind)]
+        built = self._names[record.name](**{it: fields[it] for it in fields if it not in late})
+        for name in fields.keys() & late:
+            object.__setattr__(built, name, fields[name])
+        return built
+
+    def plain(self, value: Any) -> Plain:
+        if isinstance(value, Enum):
+            return {"@": "Plan", "name": value.name}
+        if (role := self._roles.get(value.__class__)) is not None:
+            names = [slot.name for slot in self.release.records[role].fields]
+            return {"@": role} | {name: self.plain(getattr(value, name)) for name in names}
+        if hasattr(value, "items"):
+            return {key: self.plain(each) for key, each in value.items()}
+        return value if isinstance(value, int | str | None) else list(value)
+
+    def change(self, orders: dict[str, Any], key: str, name: str, value: Any) -> None:
+        """Set one field of an order, in place if its class allows that."""
+        if (record := self.release.records["Order"]).is_frozen:
+            fields = {slot.name: getattr(orders[key], slot.name) for slot in record.fields}
+            orders[key] = self._construct(record, fields | {name: value})
+        else:
+            setattr(orders[key], name, value)

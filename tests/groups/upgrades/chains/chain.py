@@ -1,0 +1,415 @@
+"""`Chain`: roll a series of random releases through three members, and check all that they answer.
+
+Theory of operation
+-------------------
+The members run in the simulator's world, so a seed repeats a chain exactly. Each release is first given to
+``mosaik schema check``, with the dump of the deployed one. Then it is deployed, whatever the verdict:
+
+* A member must refuse it if and only if `check` does, or warns of a command that a timer holds.
+* Until every member has it, the previous release must start again.
+* Once it is recorded, a member must refuse the previous release if and only if `check` said that it ends the
+  way back, or a timer holds a command that it added.
+
+Commands run between all of these steps, through any member or an old client. Only one is outstanding, and it
+is repeated with its idempotency key until its outcome is known, so the `Model` needs no search for an order.
+A result names the release that ran the command. Every read must equal the model.
+
+Nobody can tell at which moment a release is recorded. So the chain keeps two bounds on the features in force.
+A command that needs more than the upper one must be refused, and one within the lower one must succeed.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final
+
+from mosaik.errors import (
+    GroupMismatch,
+    GroupTerminated,
+    Offline,
+    OutcomeUnknown,
+    QueryOffline,
+    VersionNotInForce,
+)
+from tests.coordination.cluster import Cluster
+from tests.groups.upgrades.chains.application import Application
+from tests.groups.upgrades.chains.calls import NEVER, draw_call, encode
+from tests.groups.upgrades.chains.members import Caller, Member, OldClient, three_members
+from tests.groups.upgrades.chains.model import FIXED_COMMANDS, Call, mentions
+from tests.groups.upgrades.chains.project import Project, developing
+
+_ATTEMPTS: Final = 30
+_TIMEOUT: Final = 5
+#: Virtual seconds in which bonds form, and a leader records what is due.
+_SETTLING: Final = 4
+_TRANSIENT: Final = (Offline, QueryOffline, OutcomeUnknown, GroupTerminated, TimeoutError)
+
+_Work = Callable[[Any, Application], Awaitable[Any]]
+
+
+def run_chain(seed: int, releases: int) -> Counter[str]:
+    """Run a chain, and count what it has exercised."""
+    with developing(seed) as project:
+        snapshot_entries = project.rng.choice((0, 6, 20))
+        with three_members(project.applications[0], seed, snapshot_entries) as (cluster, members):
+            chain = Chain(project, cluster, members)
+            try:
+                chain.run(releases)
+            finally:
+                chain.close_client()
+        return project.counts
+
+
+class Chain:
+    """A group, its operator and its callers."""
+
+    def __init__(self, project: Project, cluster: Cluster, members: list[Member]) -> None:
+        self._project = project
+        self._counts, self._rng, self._model = project.counts, project.rng, project.model
+        self._cluster = cluster
+        self._members = members
+        #: The release that every member had last, and the one that is being rolled out.
+        self._old = self._new = members[0].application
+        self._is_in_force = True
+        self._surely_in_force = self._maybe_in_force = self._old.features
+        self._client: OldClient | None = None
+        self._acknowledged: list[tuple[Call, str]] = []
+        self._refused: list[Call] = []
+
+    def run(self, releases: int) -> None:
+        self._await_members()
+        self._serve(8)
+        for _ in range(releases):
+            self._release()
+        self._finish()
+
+    def _note(self, event: str, detail: object = "") -> None:
+        self._project.note(event, f"at {self._cluster.now:.3f} s {detail}")
+
+    # The operator
+
+    def _release(self) -> None:
+        """Edit the deployed release, and try to roll the result out."""
+        old = self._old
+        new, prediction = self._project.edit(old, is_in_force=self._is_in_force)
+        if prediction.is_refused:
+            self._require_refusal(new, "refused release")
+            return
+        self._new = new
+        if held := self._hold_commands(old, lacking=new):
+            assert held <= prediction.removed_commands, "check does not warn of the timer"
+            self._require_refusal(new, "release refused for a timer")
+        self._drop_timers(lacking=new)
+        if self._roll_out():
+            self._after_rollout(ends_rollback=prediction.ends_rollback)
+        self._old = self._new = self._members[0].application
+        self._refused.clear()
+        self.close_client()
+
+    def _finish(self) -> None:
+        """Let the timers fire, and read the state from the disks."""
+        self._await_timers(lambda _: True)
+        for member in self._members:
+            member.crash(power_loss=True)
+        self._start_members()
+        self._await_members()
+        for member in self._members:
+            self._read(member)
+        self._counts["restored snapshot"] += sum(
+            member.disk.contents is not None and member.disk.contents.snapshot is not None
+            for member in self._members
+        )
+
+    def _roll_out(self) -> bool:
+        """Deploy the new release. Return False if it was abandoned before every member had it."""
+        rng = self._rng
+        while rng.random() < 0.3:
+            some = rng.sample(self._members, rng.choice((1, 2)))
+            self._deploy_to(some, self._new)
+            self._drop_timers(lacking=self._old)
+            self._deploy_to(some, self._old)
+            self._note("rollback halfway")
+            if rng.random() < 0.4:
+                self._note("abandoned release")
+                return False
+        *others, last = rng.sample(self._members, 3)
+        self._deploy_to(others, self._new)
+        self._deploy(last, self._new)
+        if self._new.release.auto_upgrade and rng.random() < 0.6:
+            self._kill_around_record()
+        self._await_members()
+        self._serve(2)
+        return True
+
+    def _after_rollout(self, *, ends_rollback: bool) -> None:
+        rng, old, new = self._rng, self._old, self._new
+        is_same_version = new.release.version == old.release.version
+        self._is_in_force = False
+        if not new.release.auto_upgrade and is_same_version and rng.random() < 0.5:
+            self._note("release left pending")
+            self._serve(6)
+            return
+        self._put_in_force(new)
+        self._repeat_refused()
+        self._serve(6)
+        if rng.random() < 0.3:
+            return
+        if ends_rollback:
+            self._require_refusal(old, "rollback refused")
+            return
+        if self._hold_commands(new, lacking=old):
+            self._require_refusal(old, "rollback refused for a timer")
+        self._drop_timers(lacking=old)
+        self._deploy_to(rng.sample(self._members, 3), old)
+        self._put_in_force(old)
+        self._note("rollback after recording")
+        if rng.random() < 0.7:
+            self._deploy_to(rng.sample(self._members, 3), new)
+            self._put_in_force(new)
+
+    def _deploy(self, member: Member, application: Application) -> None:
+        self._note("deploy", f"release {application.number} to {member.name}")
+        self._kill(member)
+        member.application = application
+        member.start()
+        is_everywhere = all(each.application is application for each in self._members)
+        if is_everywhere and application.release.auto_upgrade:
+            self._allow(application)
+
+    def _deploy_to(self, members: list[Member], application: Application) -> None:
+        for member in members:
+            self._deploy(member, application)
+            self._await_members()
+            if self._rng.random() < 0.4:
+                self._lead(member)
+            self._serve(self._rng.randrange(7))
+
+    def _allow(self, application: Application) -> None:
+        self._maybe_in_force = self._maybe_in_force | application.features
+        self._surely_in_force = self._surely_in_force & application.features
+
+    def _put_in_force(self, application: Application) -> None:
+        self._allow(application)
+        if not application.release.auto_upgrade:
+            self._note("upgrade()")
+            if self._rng.random() < 0.4:
+                self._start(self._any_member(), lambda group, _: group.upgrade())
+                self._kill_around_record()
+                self._await_members()
+            self._cluster.run_for(_SETTLING)
+            assert self._ask(lambda group, _: group.upgrade()) == application.release.version
+        else:
+            self._cluster.run_for(_SETTLING)
+        self._surely_in_force = self._maybe_in_force = application.features
+        self._is_in_force = True
+        self._read(self._any_member())
+        assert self._model.version == application.release.version, "the version is not in force"
+
+    def _require_refusal(self, application: Application, event: str) -> None:
+        member = self._any_member()
+        deployed = member.application
+        self._note(event, f"of release {application.number} on {member.name}")
+        self._kill(member)
+        member.application = application
+        member.start()
+        self._await(member)
+        assert isinstance(member.failure, GroupMismatch), f"not refused: {member.failure!r}"
+        self._deploy_to([member], deployed)
+        self._read(member)
+
+    def _lead(self, member: Member) -> None:
+        leader = self._cluster.leader
+        assert isinstance(leader, Member)
+        if leader is not member:
+            task = self._start(leader, lambda group, _: group.transfer_leadership(member.peer_id))
+            self._cluster.run_until(task.done)
+
+    # Faults
+
+    def _kill(self, member: Member) -> None:
+        self._counts["kill of the leader" if member.is_leader else "kill of a follower"] += 1
+        member.crash(power_loss=self._rng.random() < 0.2)
+
+    def _kill_some(self, event: str) -> None:
+        leaders = [each for each in self._members if each.is_leader]
+        victims = self._rng.choice((leaders, leaders, [self._any_member()], self._members))
+        self._note(event, [each.name for each in victims])
+        for member in victims:
+            self._kill(member)
+        self._cluster.run_for(self._rng.choice((0, 0.1, 1.5)))
+        self._start_members()
+
+    def _kill_around_record(self) -> None:
+        """Kill just before a leader appends a record, or within moments of that."""
+        cluster, earlier = self._cluster, [each.proposal for each in self._members]
+
+        def is_proposed() -> bool:
+            return any(each.proposal not in (None, *earlier) for each in self._members)
+
+        deadline = cluster.now + self._rng.choice((0.02, 2, 2, 2))
+        while not is_proposed() and cluster.now < deadline:
+            cluster.run_for(0.001)
+        event = "kill at the record" if is_proposed() else "kill before the record"
+        cluster.run_for(self._rng.choice((0, 0.002, 0.01)))
+        self._kill_some(event)
+
+    def _start_members(self) -> None:
+        for member in self._members:
+            member.start()
+        self._cluster.run_until(lambda: all(each.group is not None for each in self._members))
+
+    def _await(self, member: Member) -> None:
+        """Wait until a member is online or has stopped."""
+        self._cluster.run_until(lambda: member.group is not None)
+        task = self._start(member, lambda group, _: group.when().online())
+        self._cluster.run_until(task.done)
+        if isinstance(task.result(), GroupTerminated):
+            self._cluster.run_until(lambda: member.terminated)
+
+    def _await_members(self) -> None:
+        for member in self._members:
+            self._await(member)
+        self._require_running()
+
+    def _require_running(self) -> None:
+        for member in self._members:
+            assert not member.terminated, f"{member.name} has stopped: {member.failure!r}"
+
+    # Callers
+
+    def _any_member(self) -> Member:
+        return self._rng.choice(self._members)
+
+    def _callers(self) -> list[Caller]:
+        """Return the members, and sometimes a client with the previous release."""
+        callers: list[Caller] = [*self._members]
+        if self._client is None and self._old is not self._new and self._rng.random() < 0.1:
+            self._client = OldClient(self._cluster, self._old)
+        return callers if self._client is None else [*callers, self._client]
+
+    def close_client(self) -> None:
+        if self._client is not None:
+            self._client.kill()
+        self._client = None
+
+    def _start(self, caller: Caller, work: _Work) -> asyncio.Task[Any]:
+        """Start a request. The task returns its result or its error."""
+
+        async def run(target: Any) -> Any:
+            try:
+                return await work(target, caller.application)
+            except Exception as error:
+                return error
+
+        if isinstance(caller, Member):
+            return self._cluster.start(caller, run(caller.group))
+        return caller.start(run)
+
+    def _ask(self, work: _Work, callers: Sequence[Caller] = (), *, kills: bool = False) -> Any:
+        """Repeat a request until its outcome is known. With ``kills``, interrupt the first attempt."""
+        for attempt in range(_ATTEMPTS):
+            self._require_running()
+            caller = self._rng.choice(callers or self._members)
+            loop, task = caller.loop, self._start(caller, work)
+            if kills and not attempt:
+                self._cluster.run_for(self._rng.uniform(0, 0.02))
+                self._kill_some("kill during a command")
+            if caller.loop is loop:
+                self._cluster.run_until(task.done)
+            if task.done() and not task.cancelled() and not isinstance(task.result(), _TRANSIENT):
+                return task.result()
+            self._note("unknown outcome", f"on {caller.name}")
+            self._cluster.run_for(0.3)
+        raise AssertionError("the group does not answer")
+
+    def _send(self, call: Call, *, kills: bool = False, is_retry: bool = False) -> Any:
+        """Send a call through any of the callers whose code can express it. Return None if none can."""
+
+        async def execute(target: Any, application: Application) -> Any:
+            command = encode(call, application, self._model)
+            reply = await target.execute(command, idempotency_key=call.tag, timeout=_TIMEOUT)
+            return getattr(reply, "result", reply)
+
+        def can_express(features: set[str]) -> bool:
+            return call.command in features and self._model.fits(call.values, features)
+
+        callers = self._callers()
+        if call.command not in FIXED_COMMANDS:
+            callers = [each for each in callers if can_express(each.application.features)]
+        # A client refuses what its member lacks without asking whether the key has been used.
+        members = [each for each in callers if isinstance(each, Member)]
+        if len(members) < len(self._members) and (members or is_retry):
+            callers = [*members]
+        return self._ask(execute, callers, kills=kills) if callers else None
+
+    def _serve(self, commands: int) -> None:
+        rng = self._rng
+        for _ in range(commands):
+            code = rng.choice(self._callers()).application.release
+            tag = self._project.new_tag()
+            call = draw_call(rng, tag, code, self._old.release, self._new.release, self._model)
+            self._execute(call, kills=rng.random() < 0.1)
+        if self._acknowledged and rng.random() < 0.6:
+            self._retry(*rng.choice(self._acknowledged))
+        self._read(self._any_member())
+
+    def _execute(self, call: Call, *, kills: bool = False) -> bool:
+        """Run a call that has had no effect yet, judge its outcome, and return True if it succeeded."""
+        self._note("call", call)
+        outcome = self._send(call, kills=kills)
+        if outcome is not None:
+            leaders = {each.application for each in self._members}
+            self._project.judge(call, outcome, leaders, self._surely_in_force, self._maybe_in_force)
+        if isinstance(outcome, VersionNotInForce):
+            self._refused.append(call)
+        if isinstance(outcome, str):
+            self._acknowledged.append((call, outcome))
+        return isinstance(outcome, str)
+
+    def _retry(self, call: Call, result: str) -> None:
+        self._note("attempt to retry", call.tag)
+        if (outcome := self._send(call, is_retry=True)) is not None:
+            assert outcome == result, f"the retry of {call} returned {outcome!r}"
+            self._counts["retry"] += 1
+
+    def _repeat_refused(self) -> None:
+        """A refused call has left its key unused."""
+        retired = {slot.name for slot in self._new.release.slots() if slot.retired}
+        for call in self._refused[-3:]:
+            if not any(each.partition(":")[0] in retired for each in mentions(call.values)):
+                self._counts["refused call repeated"] += self._execute(call)
+
+    def _read(self, member: Member) -> None:
+        release = member.application.release
+        text = self._ask(lambda group, code: group.query(code.shop.everything()), [member])
+        assert isinstance(text, str), f"{member.name} cannot read: {text!r}"
+        self._project.require_state(text, release, self._maybe_in_force)
+        for name in release.queries[-1:]:
+            query = getattr(member.application.shop, name)()
+            assert self._ask(lambda group, _: group.query(query), [member]) == name  # noqa: B023
+
+    # Timers
+
+    def _hold_commands(self, deployed: Application, *, lacking: Application) -> set[str]:
+        """Return the commands that timers hold although a release lacks them. It may schedule one."""
+        names = sorted(deployed.release.commands.keys() - lacking.features)
+        if names and self._rng.random() < 0.5:
+            item = {"@": "Item", "sku": "held"}
+            tag = self._project.new_tag()
+            self._execute(Call(tag, "later", self._rng.choice(names), {"item": item}, NEVER))
+        return {it.command for it in self._model.timers.values() if it.after == NEVER} & {*names}
+
+    def _drop_timers(self, *, lacking: Application) -> None:
+        """Cancel or await the timers whose commands a release lacks."""
+        for key, timer in [*self._model.timers.items()]:
+            if timer.command not in lacking.features and timer.after == NEVER:
+                assert self._execute(Call(f"forget {key}", "forget", key))
+        self._await_timers(lambda timer: timer.command not in lacking.features)
+
+    def _await_timers(self, is_awaited: Callable[[Call], bool]) -> None:
+        for _ in range(_ATTEMPTS):
+            if not any(it.after < NEVER and is_awaited(it) for it in self._model.timers.values()):
+                return
+            self._cluster.run_for(3)
+            self._read(self._any_member())
+        raise AssertionError("a timer does not fire")

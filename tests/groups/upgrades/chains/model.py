@@ -1,0 +1,186 @@
+"""`Model`: what the group has acknowledged, in plain dicts. It uses nothing of mosaik."""
+
+import json
+from collections.abc import Iterator, Set
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from tests.groups.upgrades.chains.release import Plain, Release, type_of
+
+#: The commands that build their values with the leader's code. The others have typed arguments.
+FIXED_COMMANDS: Final = frozenset({"store", "change", "assign", "later", "forget"})
+
+
+@dataclass
+class Call:
+    """A command. Its tag is also its idempotency key.
+
+    Attributes:
+        target: The key of the order or of the timer, or the command that a timer will run.
+        values: By the name of the field, attribute or argument, or else under "order" or "item".
+        after: The delay of a timer in seconds.
+    """
+
+    tag: str
+    command: str
+    target: str = ""
+    values: dict[str, Plain] = field(default_factory=dict[str, Plain])
+    after: int = 0
+
+    @property
+    def edited_command(self) -> set[str]:
+        """The command that this runs or schedules, if not every release has it."""
+        return {self.target if self.command == "later" else self.command} - FIXED_COMMANDS
+
+
+class Model:
+    """The state of the shop. A record lacks the fields that were added after it was written."""
+
+    def __init__(self) -> None:
+        self.version = 1
+        self.orders: dict[str, Plain] = {}
+        self.timers: dict[str, Call] = {}
+        self._items: dict[str, Plain] = {}
+        self._calls: dict[str, Plain] = {}
+        self._runs: dict[str, int] = {}
+        self._attributes: dict[str, Plain] = {}
+        #: The default with which each slot was added.
+        self._first_defaults: dict[str, Plain] = {}
+        self._releases: dict[int, Release] = {}
+
+    def introduce(self, release: Release) -> None:
+        self._releases[release.number] = release
+        for slot in release.slots():
+            self._first_defaults.setdefault(slot.name, release.complete(slot.default))
+
+    def view(self, value: Plain, release: Release) -> Plain:
+        """Return a value as the code of a release must read it."""
+        if type_of(value) not in release.records:
+            return value
+        names = [slot.name for slot in release.records[value["@"]].fields]
+        return {"@": value["@"]} | self._views(value, names, release)
+
+    def _views(self, values: Plain, names: list[str], release: Release) -> dict[str, Plain]:
+        values = self._first_defaults | values
+        return {name: self.view(values[name], release) for name in names}
+
+    def arguments(self, call: Call, release: Release) -> dict[str, Plain]:
+        """Return the typed arguments of a call in the terms of a release."""
+        (command,) = call.edited_command
+        names = ["item", *(slot.name for slot in release.commands[command])]
+        return self._views(call.values, names, release)
+
+    def writes(self, call: Call, leader: Release) -> dict[str, Plain]:
+        """Return the values that a call stores or schedules if this code runs it."""
+        if call.command not in FIXED_COMMANDS:
+            return call.values
+        values = {name: leader.complete(each) for name, each in call.values.items()}
+        if call.command == "later":
+            arguments = leader.commands.get(call.target, [])
+            return {slot.name: slot.default for slot in arguments} | values
+        if call.command == "assign":
+            ((name, new),) = values.items()
+            old = self._attributes.get(name, self._first_defaults[name])
+            return {name: old + new} if type_of(old) == type_of(new) == "list" else values
+        return values
+
+    def fits(self, values: dict[str, Plain], features: Set[str]) -> bool:
+        """Return True if the values need nothing else. A slot with its first default is not needed."""
+        for name, value in values.items():
+            if name in self._first_defaults and name not in features:
+                if self._normal(value) != self._normal(self._first_defaults[name]):
+                    return False
+            elif not features >= {*_own_features(name, value)} or not self.fits(
+                _fields(value), features
+            ):
+                return False
+        return True
+
+    def _normal(self, value: Plain) -> Plain:
+        """Leave out the fields that have their first defaults."""
+        if not (fields := _fields(value)):
+            return value
+        return {
+            name: self._normal(each)
+            for name, each in fields.items()
+            if self._normal(each) != self._normal(self._first_defaults[name])
+        }
+
+    def apply(self, call: Call, leader: Release) -> None:
+        self._runs[call.tag] = 1
+        values = self.writes(call, leader)
+        match call.command:
+            case "store":
+                self.orders[call.target] = values["order"]
+            case "change":
+                self.orders[call.target] = self.orders[call.target] | values
+            case "assign":
+                self._attributes |= values
+            case "later":
+                timer = Call(f"timer {call.tag}", call.target, "", values, call.after)
+                self.timers[call.tag] = timer
+            case "forget":
+                del self.timers[call.target]
+            case _:
+                arguments = self.arguments(call, leader)
+                del arguments["item"]
+                self._items[call.tag] = values["item"]
+                self._calls[call.tag] = [leader.number, arguments]
+
+    def migrate(self, version: int) -> None:
+        """Note that a version is in force. The newest release has its migration."""
+        if version <= self.version:
+            return
+        self.version = version
+        release = self._releases[max(self._releases)]
+        for slot in release.slots():
+            if slot.source and slot.since == version:
+                owners = [self._attributes] if slot in release.attributes else self.orders.values()
+                for owner in owners:
+                    owner[slot.name] = owner.get(slot.source, self._first_defaults[slot.source])
+
+    def fire_timers(self, state: dict[str, Any]) -> int:
+        """Apply the timers that have fired in a state, and count them."""
+        fired = [key for key, timer in self.timers.items() if timer.tag in state["calls"]]
+        for timer in map(self.timers.pop, fired):
+            number, _ = json.loads(state["calls"][timer.tag])
+            self.apply(timer, self._releases[number])
+        return len(fired)
+
+    def differences(self, state: dict[str, Any], release: Release) -> list[str]:
+        """Compare with the state that a member with this code has returned."""
+        expected = self._views(self._attributes, [it.name for it in release.attributes], release)
+        expected |= {"calls": self._calls, "runs": self._runs, "migrated": self.version}
+        for name, table in (("orders", self.orders), ("items", self._items)):
+            expected[name] = {key: self.view(each, release) for key, each in table.items()}
+        state = state | {"calls": {key: json.loads(it) for key, it in state["calls"].items()}}
+        deleted = {slot.name for slot in release.slots() if 0 < slot.retired <= self.version}
+        return [*_differences("Shop", expected, state, deleted)]
+
+
+def mentions(values: dict[str, Plain]) -> Iterator[str]:
+    """Yield the features that code must have to construct the values."""
+    for name, value in values.items():
+        yield from _own_features(name, value)
+        yield from mentions(_fields(value))
+
+
+def _own_features(name: str, value: Plain) -> Iterator[str]:
+    if name not in {"order", "item"}:
+        yield f"{name}: {type_of(value)}"
+    if type_of(value) == "Plan":
+        yield value["name"]
+
+
+def _fields(value: Plain) -> dict[str, Plain]:
+    is_record = type_of(value) in {"Order", "Address", "Item"}
+    return {name: each for name, each in value.items() if name != "@"} if is_record else {}
+
+
+def _differences(path: str, expected: Plain, actual: Plain, ignored: set[str]) -> Iterator[str]:
+    if {type(expected), type(actual)} == {dict}:
+        for key in sorted({*expected, *actual} - ignored):
+            pair = expected.get(key, "absent"), actual.get(key, "absent")
+            yield from _differences(f"{path}.{key}", *pair, ignored)
+    elif expected != actual:
+        yield f"{path} is {actual!r} instead of {expected!r}"

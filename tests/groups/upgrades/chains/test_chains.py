@@ -1,0 +1,125 @@
+"""No chain of edits changes an acknowledged value, and ``mosaik schema check`` predicts every outcome.
+
+``MOSAIK_CHAINS=100:200`` selects other seeds, and ``-rP`` shows what each chain has exercised.
+"""
+
+import os
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+import pytest
+
+from mosaik.groups.runtime.machine.versions.activation import Activation
+from mosaik.machines.machine.declarations.defaults import Defaults
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.replication.code import RowsCode
+from mosaik.machines.machine.replication.comparison import StateComparison
+from mosaik.primitives.schema_change import addition
+from tests.groups.upgrades.chains.chain import run_chain
+from tests.groups.upgrades.chains.edits import REFUSED, Editor
+from tests.groups.upgrades.chains.harness_chain import run_harness_chain
+from tests.planting import Change, edits, returns, skips
+
+Run = Callable[[int, int], Counter[str]]
+
+
+def _seeds(default: str) -> range:
+    return range(*map(int, os.environ.get("MOSAIK_CHAINS", default).split(":")))
+
+
+def test_short_chain_keeps_its_values_in_a_group() -> None:
+    assert run_chain(0, 1)["call to mixed members"]
+
+
+def test_short_chain_keeps_its_values_in_a_harness() -> None:
+    assert run_harness_chain(0, 3)["upgrade()"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", _seeds("1:3"))
+def test_chain_keeps_its_values_in_a_group(seed: int) -> None:
+    print(run_chain(seed, 3))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", _seeds("1:4"))
+def test_chain_keeps_its_values_in_a_harness(seed: int) -> None:
+    print(run_harness_chain(seed, 8))
+
+
+def test_every_kind_of_edit_is_drawn() -> None:
+    editor, drawn = Editor(Random(0)), set[str]()
+    for _ in range(40):
+        release = editor.first()
+        for _ in range(4):
+            release = editor.next(release, is_in_force=True)
+            drawn.update(release.edits)
+            if set(REFUSED) & set(release.edits):
+                break
+    assert drawn == set(editor.kinds)
+
+
+#: Each bug, the kind of chain and the first seed that are tried, and what the failure must say.
+BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
+    "an addition is recorded before every member has it": (
+        edits(Activation._due_record, "rollout.is_unanimous", "True"),
+        run_chain,
+        0,
+        "too early|has stopped",
+    ),
+    "a new default is not recorded before the first command": (
+        edits(RowsCode.amended, "if is_due", "if False"),
+        run_harness_chain,
+        3,
+        "has changed|too early",
+    ),
+    "a field has the default of the code": (
+        edits(Defaults.of_field, "key in self.fields", "False"),
+        run_harness_chain,
+        0,
+        "has changed|too early",
+    ),
+    "an attribute has the default of the code": (
+        edits(DeclaredState.attributes_with, "self.attributes | replaced", "self.attributes"),
+        run_harness_chain,
+        0,
+        "has changed",
+    ),
+    "a timer has the default of the code": (
+        returns(CommandsInForce._other_defaults, {}),
+        run_harness_chain,
+        3,
+        "has changed",
+    ),
+    "check says that no addition ends the way back": (
+        edits(addition, "ends_rollback=ends_rollback", "ends_rollback=False"),
+        run_harness_chain,
+        0,
+        "was refused",
+    ),
+    "check accepts a removal": (
+        returns(StateComparison.losses, ()),
+        run_harness_chain,
+        3,
+        "check accepts|not refused",
+    ),
+    "a timer's command may be removed": (
+        skips(RowsCode.require_state),
+        run_harness_chain,
+        0,
+        "not refused",
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_chains_detect_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    bug, run, first_seed, symptom = BUGS[name]
+    bug.plant(monkeypatch)
+    with pytest.raises(AssertionError, match=f"^.*({symptom})"):  # noqa: PT012
+        for seed in range(first_seed, first_seed + 20):
+            run(seed, 4)
