@@ -43,10 +43,10 @@ async def _error_response(_: Request, error: Exception) -> Response:
     match error:
         case Rejected():
             code = 409
+        case VersionNotInForce():  # An addition that is not in force is also a `CommandFailed`.
+            code = 422
         case CommandFailed():  # a bug in the machine, or a command that took too long
             code = 500
-        case VersionNotInForce():
-            code = 422
         case _:  # There is no quorum, or this node has stopped.
             code = 503
     return JSONResponse({"detail": str(error)}, code)

@@ -1,12 +1,11 @@
 """Version 2 of the service: it adds notes, cancellations and a limit of seats per guest."""
 
 from collections import Counter
-from typing import Annotated
 
 from pydantic import BaseModel, Field
 from service import Replica, create_app
 
-from mosaik import Machine, Rejected, Since, command, query
+from mosaik import Machine, Rejected, command, query
 
 SEATS_PER_GUEST = 4
 
@@ -16,7 +15,7 @@ class Order(BaseModel, extra="forbid", frozen=True):
 
     seat: str = Field(min_length=1, max_length=16)
     guest: str = Field(min_length=1, max_length=64)
-    note: Annotated[str, Since(2)] = Field(default="", max_length=200)
+    note: str = Field(default="", max_length=200)
 
 
 class Reservation(Order, frozen=True):
