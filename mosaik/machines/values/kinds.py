@@ -7,7 +7,6 @@ from collections import abc
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import lru_cache
-from itertools import count, takewhile
 from typing import Any, Literal, NamedTuple, get_args
 
 from mosaik.machines.values.classes import classes_within, name_of
@@ -95,9 +94,8 @@ def recorded_paths(
             cls = member.cls
             if not is_record(cls):
                 steps = ["[key]", "[value]", "[item]"]
-                steps += takewhile(
-                    lambda it, at=old: at + it in recorded, map("[{}]".format, count())
-                )
+                while old + (position := f"[{len(steps) - 3}]") in recorded:
+                    steps.append(position)
                 pending += [(old + step, member.own + step) for step in steps]
             # The paths of a generic class describe only its first arguments.
             elif not getattr(cls, "__parameters__", ()) and (cls in known or issubclass(cls, dict)):

@@ -407,7 +407,8 @@ class Reader:
     def _with_private(self, layout: Layout, given: dict[str, Any]) -> Split:
         """Add the private attributes that a model has gained since it was saved."""
         for field in layout.private:
-            if field.name not in (private := given.get(PRIVATE) or {}):
+            private: dict[str, Any] = given.get(PRIVATE) or {}
+            if field.name not in private:
                 with suppress(TypeError, CodecError):  # The shape then asks the class.
                     default = self._classes.default_of(layout.shape.cls, field)
                     given[PRIVATE] = {**private, field.name: copy_value(default)}

@@ -113,7 +113,9 @@ async def test_member_without_a_vote_blocks_the_record_and_is_named(
     (voter,) = await nodes.form(OLD(), **({} if role else {"max_voters": 1}))
     other = await nodes.add()
     await other.start(OLD(), **role).when().online()
-    await until(lambda: len(voter.group._running.view.configuration.members) == 2)
+    await until(
+        lambda: (view := voter.group._running.view) and len(view.configuration.members) == 2
+    )
     await voter.restart(NOTED())
     await lead(voter, nodes)
     with pytest.raises(VersionNotInForce, match=rf"{other.peer.short} lacks field Order\.note"):

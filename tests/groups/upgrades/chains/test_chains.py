@@ -101,7 +101,7 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         "was refused",
     ),
     "check accepts a removal": (
-        returns(StateComparison.losses, ()),
+        returns(StateComparison._losses, ()),
         run_harness_chain,
         3,
         "check accepts|not refused",
