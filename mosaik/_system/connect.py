@@ -9,8 +9,8 @@ import sys
 async def connect(sock: socket.socket, ip: str, port: int) -> None:
     """Connect a non-blocking socket, or raise `OSError`.
 
-    uvloop's ``sock_connect`` looks up even an IP address in libuv's thread pool. A forked child then
-    joins those threads when it exits, although it does not have them, and may crash.
+    uvloop's ``sock_connect`` looks up even an IP address in libuv's thread pool, whose threads are not
+    safe in a process that forks.
     """
     loop = asyncio.get_running_loop()
     if sys.platform == "win32":  # Its default loop has no `add_writer`, and nothing forks.

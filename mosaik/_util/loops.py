@@ -28,7 +28,7 @@ _io_executors: Final[WeakValueDictionary[Hashable, LastingExecutor]] = WeakValue
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create uvloop's event loop if it is installed and safe here, and otherwise asyncio's."""
-    # To reload, uWSGI's master closes all descriptors while threads still run. libuv would abort it.
+    # uWSGI's master has crashed with a thread that runs uvloop.
     if "uwsgi" not in sys.modules:
         try:
             import uvloop
