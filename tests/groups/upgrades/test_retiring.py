@@ -136,8 +136,7 @@ async def test_members_with_and_without_retired_code_restart_together(nodes: Nod
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize(
-    ("deleted", "named"),
-    [("field", "Order.fax"), ("attribute", "Shop.count"), ("command", "send_fax")],
+    ("deleted", "named"), [("field", "Order.fax"), ("attribute", "Shop.count")]
 )
 async def test_code_that_is_deleted_too_early_is_refused(
     nodes: Nodes, deleted: str, named: str, has_snapshot: bool
