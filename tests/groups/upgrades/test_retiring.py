@@ -27,6 +27,7 @@ from mosaik.errors import (
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.testing import MachineHarness
 from tests.client.member import member
+from tests.groups.upgrades.releases import unpinned
 from tests.groups.upgrades.support import Nodes
 
 EVERYTHING = ("command", "field", "attribute")
@@ -136,7 +137,8 @@ async def test_members_with_and_without_retired_code_restart_together(nodes: Nod
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize(
-    ("deleted", "named"), [("field", "Order.fax"), ("attribute", "Shop.count")]
+    ("deleted", "named"),
+    [("field", "Order.fax"), ("attribute", "Shop.count")],
 )
 async def test_code_that_is_deleted_too_early_is_refused(
     nodes: Nodes, deleted: str, named: str, has_snapshot: bool
@@ -221,7 +223,7 @@ def test_command_cannot_store_what_the_version_in_force_lacks(
     before, after = storing(old, list), storing(new, iter([value, fitting, value]).__next__, 2)
     harness = MachineHarness(before)
     harness.restart(after)
-    with pytest.raises(CodecError, match=f"{named} cannot be stored"):
+    with pytest.raises(VersionNotInForce, match=f"stores {named}"):
         harness.execute(after.store())
     harness.execute(after.store())
     harness.restart(before)
@@ -277,7 +279,7 @@ def test_argument_is_retired_only_with_its_command() -> None:
 
 def test_new_field_without_a_default_is_refused() -> None:
     required = make_dataclass("Entry", [("a", int), ("b", int)])
-    with pytest.raises(ConfigError, match="`b` has no default"):
+    with pytest.raises(ConfigError, match=r"Entry\.b.*has no default"):
         MachineHarness(storing(Narrow, list)).restart(storing(required, list, 2))
 
 
@@ -290,26 +292,16 @@ def test_retired_attribute_with_a_large_default_leaves_no_rows() -> None:
     harness.upgrade()
 
 
-def test_changed_default_of_a_field_that_rows_leave_out_is_refused() -> None:
-    old, new = (make_dataclass("Entry", [("a", Annotated[int, Since(2)], it)]) for it in (0, 1))
-    with pytest.raises(ConfigError, match=r"default of Store\.Entry\.a"):
-        MachineHarness(storing(old, list, 2)).restart(storing(new, list, 2))
-
-
 def record(name: str, *fields: Any) -> Any:
     return make_dataclass(name, [("a", int), *fields], frozen=True)
 
 
-MARKED_FIELD = record("Entry", ("b", Annotated[int, Since(2)], 0))
 LETTERS = enum.Enum("Kind", {"A": "a", "B": "b"})
 
 
 @pytest.mark.parametrize(
     ("old", "new", "named"),
     [
-        (MARKED_FIELD, record("Entry", ("b", int, 9)), "default of Store.Entry.b"),
-        (MARKED_FIELD, record("Entry", ("b", int)), "Entry.b was changed"),
-        (MARKED_FIELD, record("New", ("b", Annotated[int, Since(2)], 9)), "default of Store.New.b"),
         (record("Done") | record("Failed"), record("Done"), "class Failed"),
         (record("Done") | record("Failed"), record("Failed"), "class Done"),
         (Narrow, Other, "class Entry"),
@@ -395,7 +387,7 @@ def test_field_of_a_key_cannot_be_retired() -> None:
         storing(dict[key, int], list, 2)
 
 
-def test_default_that_becomes_another_class_of_its_union_is_refused() -> None:
+def test_default_that_becomes_another_class_of_its_union_changes_no_value() -> None:
     opened, closed = record("Open"), record("Closed")
 
     def door(default: Any) -> Any:
@@ -405,4 +397,7 @@ def test_default_that_becomes_another_class_of_its_union_is_refused() -> None:
         return Door
 
     with pytest.raises(ConfigError, match=r"default of Door\.state.*now\(\).*mosaik state show"):
-        MachineHarness(door(opened(1))).restart(door(closed(1)))
+        unpinned(door(opened(1))).restart(door(closed(1)))
+    harness = MachineHarness(door(opened(1)))
+    harness.restart(door(closed(1)))
+    assert harness.machine.state == opened(1)
