@@ -119,7 +119,8 @@ class OfficeMonitor:
             ledger.counts["tips compared"] += 1
             self._require_equal(Property.TIP, index, state, self._tips.pop(key))
         assert isinstance(host.machine, BoxOffice)
-        self._check_contents(host.machine, index)
+        if applier.mismatch is None:  # Otherwise the node runs no query, and is about to stop.
+            self._check_contents(host.machine, index)
 
     def _check_contents(self, machine: BoxOffice, index: int) -> None:
         """Compare a state with the model once per release. Two releases could read equal rows differently."""
