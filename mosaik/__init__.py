@@ -50,7 +50,7 @@ if TYPE_CHECKING:
         GroupKey,
         SnapshotPolicy,
     )
-    from mosaik.machines import Local, Machine, Table, command, query
+    from mosaik.machines import Local, Machine, Table, TaskRun, command, query, task
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
     from mosaik.primitives.encoding.records import Retired, Since
@@ -96,12 +96,14 @@ __all__ = [
     "Table",
     "SnapshotPolicy",
     "StorageError",
+    "TaskRun",
     "Term",
     "UnexpectedStore",
     "Unknown",
     "__version__",
     "command",
     "query",
+    "task",
 ]
 
 
@@ -135,6 +137,8 @@ _HOMES = {
     "Unknown": "mosaik.machines.values.unknown",
     "command": _MACHINES,
     "query": _MACHINES,
+    "task": _MACHINES,
+    "TaskRun": _MACHINES,
 }
 
 

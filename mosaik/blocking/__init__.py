@@ -35,6 +35,7 @@ from mosaik.blocking.coordination import KV, Election, Lease, Lock, LockLease, W
 from mosaik.blocking.group import Group, When
 from mosaik.blocking.network import Network
 from mosaik.blocking.streams import Consumer, Producer
+from mosaik.blocking.tasks import TaskRun
 
 __all__ = [
     "KV",
@@ -59,6 +60,7 @@ __all__ = [
     "Producer",
     "Set",
     "SetReader",
+    "TaskRun",
     "Vec",
     "VecReader",
     "Watch",

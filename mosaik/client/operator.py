@@ -69,7 +69,7 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
-from mosaik.machines.machine.declarations.schedule import check_timer_key
+from mosaik.machines.machine.declarations.schedule import check_key
 from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
@@ -400,7 +400,7 @@ class Operator:
 
     async def cancel_timer(self, key: str) -> bool:
         """Remove a timer of a `Machine`, and return whether there was one; see `Group.cancel_timer`."""
-        return await self._change(operations.CancelTimer(check_timer_key(key)), bool)
+        return await self._change(operations.CancelTimer(check_key(key)), bool)
 
     async def reconfigure(self, **changes: float) -> dict[str, int | float]:
         """Change settings on every member, and return all that are in force.

@@ -612,10 +612,11 @@ class Group(Generic[C, Q, R]):
 
         The node stops gracefully:
 
-        1. If the other voters need this one for the quorum that promotes a learner, it waits up to
+        1. Running tasks get a second to finish. The next leader runs the others again.
+        2. If the other voters need this one for the quorum that promotes a learner, it waits up to
            12 heartbeat intervals for the promotion.
-        2. Pending commands and queries get up to ``forward_timeout`` to finish.
-        3. A leader transfers leadership.
+        3. Pending commands and queries get up to ``forward_timeout`` to finish.
+        4. A leader transfers leadership.
 
         A durable replica stays a member and can join again with its log. It keeps its vote, unless
         the leader replaces it with a learner or removes it from an even number of voters. A
@@ -662,3 +663,17 @@ class Group(Generic[C, Q, R]):
     def __repr__(self) -> str:
         state = "ended" if self._running.has_ended or not self._open else "running"
         return f"<Group {self.id.short} {state}>"
+
+
+class BorrowedGroup(Group[Any, Any, Any]):
+    """The handle of a task. It neither keeps the group running nor closes it."""
+
+    def __init__(self, running: RunningGroup) -> None:
+        super().__init__(running)
+        running.handles.open -= 1
+
+    async def close(self) -> None:
+        pass
+
+    def __del__(self) -> None:
+        pass

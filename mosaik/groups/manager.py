@@ -20,7 +20,7 @@ from mosaik.groups.clients.acceptor import ClientAcceptor
 from mosaik.groups.clients.operator_protocol import OPERATOR_PROTOCOL
 from mosaik.groups.clients.wire import PROTOCOL as CLIENT_PROTOCOL
 from mosaik.groups.config import ConsensusConfig, GroupConfig, Observer
-from mosaik.groups.group import Group
+from mosaik.groups.group import BorrowedGroup, Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_uses import KeyUse
 from mosaik.groups.runtime import closing
@@ -143,6 +143,7 @@ class Groups:
                 self._on_poisoned,
             )
             self._active[config.group_id] = _machines[id(machine)] = running
+            running.port.borrow_handle = partial(BorrowedGroup, running)
             self._roster.add(running)
             self._list_keys(config.group_id)
             config.keys.watch(partial(self._list_keys, config.group_id))

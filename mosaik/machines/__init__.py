@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from mosaik.machines.machine.base import Machine
     from mosaik.machines.machine.declarations.local import Local
     from mosaik.machines.machine.declarations.methods import command, query
+    from mosaik.machines.machine.tasks.declaration import Task, TaskRequest, task
+    from mosaik.machines.machine.tasks.run import TaskRun
 
 __all__ = [
     "ApplyContext",
@@ -44,19 +46,28 @@ __all__ = [
     "Query",
     "StateMachine",
     "Table",
+    "Task",
+    "TaskRequest",
+    "TaskRun",
     "command",
     "query",
     "register_type",
     "string_map",
+    "task",
 ]
 
 _METHODS = "mosaik.machines.machine.declarations.methods"
+_TASKS = "mosaik.machines.machine.tasks.declaration"
 _HOMES = {
     "KeyValue": "mosaik.machines.key_value",
     "Local": "mosaik.machines.machine.declarations.local",
     "Machine": "mosaik.machines.machine.base",
     "command": _METHODS,
     "query": _METHODS,
+    "Task": _TASKS,
+    "TaskRequest": _TASKS,
+    "TaskRun": "mosaik.machines.machine.tasks.run",
+    "task": _TASKS,
 }
 
 

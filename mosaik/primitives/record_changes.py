@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
+from mosaik.primitives.calls.names import describe_call
 from mosaik.primitives.calls.tree import Pairs, tree_of
 from mosaik.primitives.machine_record import (
     ATTRIBUTE_DEFAULT,
@@ -48,7 +49,7 @@ def describe_record_changes(previous: MachineRecord, record: MachineRecord) -> s
 
 
 def _names(record: MachineRecord) -> Iterator[str]:
-    yield from (f"command {name}" for name in tree_of(dict(record.schema)).calls)
+    yield from (describe_call("command", "", name) for name in tree_of(dict(record.schema)).calls)
     for path, text in record.types:
         if path == ROW_SCHEMA:
             yield from (f"attribute {name}" for name in json.loads(text))

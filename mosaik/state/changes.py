@@ -15,6 +15,7 @@ from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
+from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.machines.protocol.calls import name_of
 from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.encoding.text_classes import MASK, SECRET
@@ -142,9 +143,14 @@ def _differ_as_a_whole(old: _Side, new: _Side) -> bool:
 
 def _cause_of(entry: Entry[Any], rows: Rows) -> _Cause:
     caller = caller_of(split_effects(entry.payload)[1]) or None
-    name, arguments = _decode_call(unwrap(entry.payload)[1])
+    call = unwrap(entry.payload)[1]
+    name, arguments = _decode_call(call)
     if name == name_of(FireTimer) and (timer := find_timer(rows, arguments["key"])):
         return _Cause(caller, *_decode_call(timer.command), timer.key)
+    if name == name_of(FinishRun) and (
+        returned := msgspec.msgpack.decode(call, type=FinishRun).command
+    ):
+        return _Cause(caller, *_decode_call(returned), None)
     return _Cause(caller, name, arguments, None)
 
 

@@ -18,6 +18,7 @@ from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_not
 from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent
 from mosaik.testing.harness import MachineHarness, StateChanged
 from mosaik.testing.machines.check import check_machine
+from mosaik.testing.machines.tasks import HarnessTask
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.ports import free_ports
 from mosaik.testing.processes.cluster import Cluster
@@ -41,6 +42,7 @@ __all__ = [
     "ClusterNode",
     "ContainerServer",
     "DatabaseServer",
+    "HarnessTask",
     "MachineHarness",
     "NodeDisk",
     "NotRunning",

@@ -1,5 +1,6 @@
 """Run a state machine in a unit test, without a network or an event loop."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
@@ -10,15 +11,20 @@ from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.tasks.commands import FinishRun, StartTasks
+from mosaik.machines.machine.tasks.execution import Execution
+from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.machines.protocol.calls import Returning, preview
 from mosaik.machines.protocol.isolation import Isolation
 from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.primitives.position import Cursor
+from mosaik.primitives.position import Applied, Cursor
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
 from mosaik.testing.machines.real_dicts import require_same_answer
+from mosaik.testing.machines.tasks import HarnessGroup, HarnessTask, describe_task
 
 C = TypeVar("C")
 Q = TypeVar("Q")
@@ -27,6 +33,8 @@ T = TypeVar("T")
 _Factory = Callable[[], StateMachine[Any, Any, Any]]
 
 _START_MS: Final = 1_700_000_000_000
+#: The runs after which `run_tasks` takes the tasks for an endless chain.
+_MAX_RUNS: Final = 10_000
 
 
 class StateChanged(AssertionError):
@@ -61,6 +69,8 @@ class MachineHarness(Generic[C, Q, R]):
         self.version = 1
         self.time_ms = _START_MS
         self._index = 0
+        #: The outcome of a run whose command waits for `upgrade`.
+        self._outcome: Any = None
         self._load(factory)
         self._record = self._code.successor(None, self._target(version), may_pin=True)
         if self._runner is not None:
@@ -123,11 +133,7 @@ class MachineHarness(Generic[C, Q, R]):
             return self._isolated(self._runner.execute, admitted, context)
         except Exception as error:  # Application code may raise anything.
             if not isinstance(error, Rejected | VersionNotInForce):
-                outcome = (
-                    f"the timer {command.key!r} would change nothing, and be tried again"
-                    if isinstance(command, FireTimer)
-                    else f"{preview(command)} would raise CommandFailed and change nothing"
-                )
+                outcome = _describe_failure(command)
                 error.add_note(
                     f"In a group, {outcome}. To refuse a command, raise mosaik.Rejected."
                 )
@@ -184,7 +190,7 @@ class MachineHarness(Generic[C, Q, R]):
             self._require_unchanged(before, f"{preview(query)} is a query, but")
 
     def advance(self, seconds: float) -> None:
-        """Let log time pass, and fire each timer at its due time.
+        """Let log time pass, and fire each timer at its due time. Tasks become due, and wait for `run_tasks`.
 
         If a timer's command raises anything but `Rejected`, time stops there and the exception is raised.
         As in a group, that timer is tried again after a delay, so call this again to go on.
@@ -196,6 +202,73 @@ class MachineHarness(Generic[C, Q, R]):
             with suppress(Rejected):
                 self.execute(fire)
         self.time_ms = end
+
+    def tasks(self, *, failed: bool = False) -> list[HarnessTask]:
+        """Return the pending tasks in the order of enqueueing, with the next run of each periodic one.
+
+        Args:
+            failed: Return those that are kept as failed instead.
+        """
+        if (runner := self._runner) is None:
+            return []
+        tasks = (it for it in TaskStore(runner.rows).all() if (it.phase is Phase.FAILED) == failed)
+        return [describe_task(runner, task, self.time_ms) for task in tasks]
+
+    def run_tasks(self, limit: int | None = None) -> int:
+        """Run the tasks that are due, one at a time and without a timeout, and apply what they return.
+
+        That includes the tasks which become due meanwhile. Log time stands still. If a task or its command
+        fails, that is recorded as in a group, and then raised. `advance` to the retry, and call this again.
+
+        Args:
+            limit: The most runs.
+
+        Returns:
+            The number of runs.
+
+        Raises:
+            ConfigError: An event loop is running, which needs `run_tasks_async`. Or the tasks do not end.
+        """
+        with suppress(RuntimeError):
+            asyncio.get_running_loop()
+            raise ConfigError("in an async test, write `await harness.run_tasks_async()`")
+        # Unlike `asyncio.run`, this leaves the thread's current event loop alone.
+        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as loop:
+            return loop.run(self.run_tasks_async(limit))
+
+    async def run_tasks_async(self, limit: int | None = None) -> int:
+        """Do `run_tasks` on the running event loop."""
+        for count in range(_MAX_RUNS if limit is None else limit):
+            if self._runner is None or not await self._run_next_task(self._runner):
+                return count
+        if limit is None:
+            raise ConfigError(f"tasks are still due after {_MAX_RUNS:,} runs; pass limit=")
+        return limit
+
+    async def _run_next_task(self, runner: Runner) -> bool:
+        if self._outcome is None:
+            start: Any = StartTasks(1, dict.fromkeys(runner.definition.tasks, 1), limit=1)
+            if not self.execute(start):
+                return False
+            group = HarnessGroup(self._execute_with_index, self.query)
+            execution = Execution(runner, next(TaskStore(runner.rows).running()), group)
+            self._isolated(execution.start)
+            outcome: Any = await execution.stopped
+            if execution.error is not None:
+                self.execute(outcome)
+                raise execution.error
+            self._outcome = outcome
+        try:
+            with suppress(Rejected):
+                self.execute(self._outcome)
+        finally:
+            if not TaskStore(runner.rows).count_running():
+                self._outcome = None
+        return True
+
+    def _execute_with_index(self, command: Any) -> Applied[Any]:
+        result: Any = self.execute(command)
+        return Applied(self._index, result)
 
     def upgrade(self, version: int | None = None) -> None:
         """Bring a version into force, by default the machine's newest, and run its migrations.
@@ -290,6 +363,14 @@ class MachineHarness(Generic[C, Q, R]):
     def _require_unchanged(self, before: dict[str, str], subject: str) -> None:
         if changed := _differing(before, _state_of(self.machine)):
             raise StateChanged(f"{subject} changed {changed}")
+
+
+def _describe_failure(command: object) -> str:
+    if isinstance(command, FireTimer):
+        return f"the timer {command.key!r} would change nothing, and be tried again"
+    if isinstance(command, FinishRun):
+        return "the task that returned this command would be kept as failed"
+    return f"{preview(command)} would raise CommandFailed and change nothing"
 
 
 def _report_modified(query: object, names: list[str]) -> None:

@@ -13,7 +13,6 @@ from mosaik.cli.output import print_warning
 from mosaik.client import Client
 from mosaik.errors import CommandFailed, VersionNotInForce
 from mosaik.machines import StateMachine
-from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.protocol.calls import name_of
 from mosaik.primitives.encoding.annotations import (
     bare_type,
@@ -23,6 +22,7 @@ from mosaik.primitives.encoding.annotations import (
 )
 from mosaik.primitives.encoding.codec import decode_json
 from mosaik.primitives.encoding.records import is_record
+from mosaik.primitives.entry import InternalCommand
 
 _json_option: Final = click.option(
     "--json", "as_json", is_flag=True, help="Print the JSON on one line."
@@ -89,7 +89,9 @@ def _by_name(of: Any) -> dict[str, Any]:
     """Return the members of a command or query type that a client can submit."""
     records = (it for it in union_members(of) if is_record(class_in(it)))
     return {
-        name_of(class_in(it)): bare_type(it) for it in records if class_in(it) not in TIMER_COMMANDS
+        name_of(class_in(it)): bare_type(it)
+        for it in records
+        if not issubclass(class_in(it), InternalCommand)
     }
 
 

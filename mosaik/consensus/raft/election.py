@@ -147,6 +147,7 @@ def on_timeout_now(core: Core, sender: Replica, message: TimeoutNow) -> None:
     """
     if message.term == core.term and core.leader_id in (None, sender) and can_campaign(core):
         become_candidate(core, forced=True)
+        transfer.on_received(core)
         if message.pin:
             transfer.pin_campaign(core)
 

@@ -87,6 +87,11 @@ def on_bonded(core: Core, peer: bytes) -> None:
             core.transfer.failed_at.pop(replica, None)
 
 
+def on_received(core: Core) -> None:
+    """Note that this replica is campaigning at the request of the previous term's leader."""
+    core.transfer.received_term = core.term
+
+
 def pin_campaign(core: Core) -> None:
     """Pin this replica as the leader of the term for which it is campaigning."""
     core.transfer.pinned = core.term, frozenset(core.configuration.voters)

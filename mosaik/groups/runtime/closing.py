@@ -51,6 +51,7 @@ async def _close_gracefully(running: RunningGroup) -> None:
         return
     running.state.draining.set(True)
     try:
+        await running.host.leader.drain()
         await _await_promotion(running)
         await drain_requests(running)
         await running.files.finish(running.stopping)

@@ -4,7 +4,8 @@
 * `declarations/` reads the body of a subclass.
 * `rows/` holds the state, `cells` converts its values, and `views/` presents it as containers.
 * `evaluation/` turns a command into effects.
-* `replication/` does that at the leader of a group, and applies the effects on every member.
+* `tasks/` has the calls that a command enqueues, and that run after its commit.
+* `replication/` runs both at the leader of a group, and applies the effects on every member.
 
 The core imports nothing from this package.
 """

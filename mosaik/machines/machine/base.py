@@ -21,17 +21,17 @@ from mosaik.machines.machine.declarations.immutable import (
 from mosaik.machines.machine.declarations.local import LocalValues
 from mosaik.machines.machine.declarations.methods import describe_undecodable
 from mosaik.machines.machine.declarations.running import track
-from mosaik.machines.machine.declarations.schedule import check_timer_key
+from mosaik.machines.machine.declarations.schedule import check_key
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces_method
+from mosaik.machines.machine.tasks.declaration import Task, TaskMethod, methods_of
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.machines.protocol.calls import Command, Query, describe_misuse
 from mosaik.machines.protocol.context import ApplyContext, MachineContext
 from mosaik.machines.protocol.state_machine import Hasher, Internals, StateMachine, StateSize
-from mosaik.machines.values.copying import copy_value
 from mosaik.primitives.ids import Digest
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     `dict`, `set`, `deque` or `Table` has a row per element, and any other attribute is one row. A command
     that raises changes nothing, even if another command has called it and catches the error. It may use
     clocks and random values, but must not block or do I/O, because it may run again after a change of
-    leader. For state that cannot be declared, write a `StateMachine`.
+    leader: it enqueues a `task` for that. For state that cannot be declared, write a `StateMachine`.
 
     An instance that has joined no group is plain Python. Once it has joined, its attributes are read-only
     copies of the applied state outside commands and queries. There, and on any thread that a command
@@ -77,11 +77,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     Any other attribute of the instance or the class is a setting, unless it is marked as `Local`. A
     setting must be immutable. It cannot be assigned in a command, or on an instance that has joined.
 
-    The class statement takes two keywords, and a subclass inherits both:
+    The class statement takes three keywords, which a subclass inherits:
 
     * `name` identifies the machine and is part of the group id. Only a base class may omit it.
     * `version` is the newest version that the class implements. It starts at 1. Raise it to convert or
       remove state; additions need none.
+    * `tasks` lists the functions that commands may enqueue, and the periodic ones; see `task`.
 
     A generic machine gets its types from a subscript, as in `Cache[str, int]()`, or from a subclass.
 
@@ -92,11 +93,17 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
 
     __name: ClassVar[str] = ""
     __version: ClassVar[int] = 1
+    __tasks: ClassVar[dict[str, TaskMethod]] = {}
     __definition: Definition
     _mosaik_runner: Runner
 
     def __init_subclass__(
-        cls, *, name: str | None = None, version: int | None = None, **options: Any
+        cls,
+        *,
+        name: str | None = None,
+        version: int | None = None,
+        tasks: Iterable[Task[..., Any]] = (),
+        **options: Any,
     ) -> None:
         super().__init_subclass__(**options)
         if name is not None:
@@ -109,6 +116,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
                     f"{cls.__name__}: version must be an integer from 1, not {version!r}"
                 )
             cls.__version = version
+        cls.__tasks = methods_of(tasks, cls.__name__)
         remember_scope(cls)
         declare_methods(cls, {each for each in dir(Machine) if not each.startswith("_")})
         for member in _FINAL:
@@ -135,7 +143,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     @lru_cache(maxsize=64)  # A caller may subscript the class for each command.
     def __define(cls, types: tuple[Any, ...]) -> Definition:
         bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
-        return Definition(cls, bases, cls.__version, types)
+        machines = [each for each in reversed(bases) if issubclass(each, Machine)]
+        tasks = {name: task for each in machines for name, task in each.__tasks.items()}
+        return Definition(cls, bases, cls.__version, tasks, types)
 
     if not TYPE_CHECKING:
 
@@ -291,13 +301,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
                 would exceed 128 MiB. Each takes 128 bytes besides its key and command.
         """
         transaction, context = self.__require_command("schedule()"), self.context
-        # The copy has real containers in place of views.
-        encoded = self.__definition.encode_scheduled(copy_value(command), context.version)
-        if (
-            context.version <= self._mosaik_runner.record.version
-        ):  # A migration precedes its record.
-            encoded = self._mosaik_runner.commands.limit(encoded, "it schedules")
-        timers = transaction.timers_to_change(check_timer_key(key))
+        encoded = self._mosaik_runner.encode_deferred(command, context.version, "schedule")
+        timers = transaction.timers_to_change(check_key(key))
         timers.start(key, encoded, context.time_ms, after)
 
     def cancel(self, key: str) -> None:

@@ -79,3 +79,8 @@ def text_of(error: BaseException | None) -> str:
         return str(error)[:1000].encode(errors="replace").decode()
     except Exception:  # noqa: BLE001 - `__str__` is application code
         return "<str() raised an exception>"
+
+
+def describe_error(error: BaseException) -> str:
+    """Return the class and the `text_of` an exception."""
+    return f"{type(error).__name__}: {text_of(error)}"

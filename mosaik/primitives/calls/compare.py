@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
+from mosaik.primitives.calls.names import TASK_PREFIX, describe_call
 from mosaik.primitives.calls.tree import Pairs, Part, Record, tree_of
 from mosaik.primitives.schema_change import SchemaChange, Verdict, addition, needs_mark
 
@@ -30,7 +31,7 @@ def compare_calls(
     old, new = tree_of(recorded), tree_of(code)
     comparison = _Comparison(machine, defaults, version, kind)
     changes = [
-        addition(f"{kind} {machine}.{name}", ends_rollback=False)
+        addition(describe_call(kind, machine, name), ends_rollback=False)
         for name in new.calls
         if name not in old.calls
     ]
@@ -55,9 +56,11 @@ class _Comparison:
 
     def removed(self, name: str) -> SchemaChange:
         warning = "Callers that still send it are refused"
-        if self._kind == "command":
+        if name.startswith(TASK_PREFIX):
+            warning = "Its pending calls wait for it. To rename it, pass the old name= to @task"
+        elif self._kind == "command":
             warning += ", and no timer may hold it"
-        text = f"{self._kind} {self._machine}.{name} was removed or renamed"
+        text = f"{describe_call(self._kind, self._machine, name)} was removed or renamed"
         return SchemaChange(Verdict.FREE, text, warning)
 
     def of_records(self, old: Record, new: Record) -> Iterator[SchemaChange]:
@@ -125,6 +128,10 @@ class _Comparison:
             f"{remedy}. Or make it a new {self._kind} with {renamed}, and keep the old method for as "
             f"long as a caller{' or a timer' * (self._kind == 'command')} needs it"
         )
+        if part.call.startswith(TASK_PREFIX):
+            advice = (
+                f"{remedy}. Or add a task with another name, and keep this one while it has calls"
+            )
         return needs_mark(f"{self._name(part)} {what}", advice)
 
 

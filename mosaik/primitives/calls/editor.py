@@ -16,7 +16,7 @@ import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
 from mosaik.errors import CodecError
-from mosaik.primitives.calls.names import name_in
+from mosaik.primitives.calls.names import describe_call, name_in
 from mosaik.primitives.calls.tree import Part, Record, Tree
 from mosaik.primitives.encoding.canonical import container_header
 from mosaik.primitives.encoding.codec import split_encoded
@@ -76,7 +76,7 @@ class Editor:
             if (record := self._calls.get(name_in(call))) is None:
                 return call
             if record in self._edits.lacking:
-                raise Lacking(f"the {self._kind} {self._machine}.{record.path}")
+                raise Lacking(f"the {describe_call(self._kind, self._machine, record.path)}")
             edited = self._record(record, split_encoded(call)[1] or [])
         except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
             raise CodecError(f"not a {self._kind} of {self._machine}: {error}") from error

@@ -8,6 +8,8 @@ import msgspec
 NAME_FIELD: Final = "@"
 #: What `name_in` returns for a map without that key.
 NO_NAME: Final = "@other"
+#: Starts the name of a task's call, which is otherwise encoded and recorded as a command is.
+TASK_PREFIX: Final = "@task:"
 
 
 class _Named(msgspec.Struct, gc=False):
@@ -20,3 +22,10 @@ _decode_name: Final = msgspec.msgpack.Decoder(_Named).decode
 def name_in(call: bytes) -> str:
     """Return the name of an encoded call, which this code need not declare."""
     return _decode_name(call).name
+
+
+def describe_call(kind: str, machine: str, name: str) -> str:
+    """Return a call's name in the application's words, such as "command Shop.put" or "task charge"."""
+    if name.startswith(TASK_PREFIX):
+        return f"task {name.removeprefix(TASK_PREFIX)}"
+    return f"{kind} {machine}.{name}" if machine else f"{kind} {name}"

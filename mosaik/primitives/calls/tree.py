@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 
+from mosaik.primitives.calls.names import TASK_PREFIX
+
 _NOTES: Final = re.compile(
     r"(?:, at position (\d+))?(?:, since (\d+))?(?:, default (\w+))?(, optional)?\Z"
 )
@@ -94,7 +96,9 @@ class Part:
 
     def describe(self, machine: str) -> str:
         """Return its name in the application's words, such as "Shop.put(request.note)"."""
-        return f"{machine}.{self.call}({self.path[len(self.call) + 1 :]})"
+        is_task = self.call.startswith(TASK_PREFIX)
+        call = self.call.removeprefix(TASK_PREFIX) if is_task else f"{machine}.{self.call}"
+        return f"{call}({self.path[len(self.call) + 1 :]})"
 
     @property
     def noun(self) -> str:

@@ -31,11 +31,11 @@ from mosaik._system.cpu_timer import cpu_timer
 from mosaik._system.forks import call_in_fork
 from mosaik.errors import MosaikError, Rejected
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.protocol.calls import Command, Query
 from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.encoding.annotations import class_in, union_members
 from mosaik.primitives.encoding.codec import Codec
+from mosaik.primitives.entry import InternalCommand
 from mosaik.testing.harness import MachineHarness
 from mosaik.testing.machines.comparison import FORK_SECONDS, Comparison, Difference
 from mosaik.testing.machines.values import Source, Values
@@ -130,7 +130,8 @@ class Search:
             member: Codec(of, strict=True)
             for of, base in ((machine.command_type, Command), (machine.query_type, Query))
             for member in union_members(of)
-            if issubclass(class_in(member), base) and member not in TIMER_COMMANDS
+            if issubclass(class_in(member), base)
+            and not issubclass(class_in(member), InternalCommand)
         }
         self._refusals: dict[Any, Exception | None] = {}
         self._passed: list[_Run] = []

@@ -197,7 +197,7 @@ def test_snapshot_of_timers_is_equivalent_to_the_commands() -> None:
 
 
 def test_full_schedule_refuses_growth_until_a_timer_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schedule, "_MAX_BYTES", 320)
+    monkeypatch.setattr(schedule, "MAX_SCHEDULED_BYTES", 320)
     harness = bell()
     for key in "abab":
         harness.execute(Bell.set(key, 1))

@@ -9,7 +9,7 @@ There are two kinds. A `StateMachine` is *replayed*: the log holds its commands,
 =================  =====================================================================================
 `MachineCode`      compares this node's code with the records in the log.
 `ReplicaExecutor`  applies committed entries on every member.
-`Leader`           appends commands and versions, and runs timers, while this node is the leader.
+`Leader`           appends commands and versions, and runs timers and tasks, while this node is the leader.
 =================  =====================================================================================
 
 `MachineHost` gets the kind once, when the group starts. Sessions, events, snapshots and the activation of
@@ -74,11 +74,15 @@ class Leader(Protocol):
         ...
 
     def schedule_work(self) -> None:
-        """Propose the timers that are due, and request the turns that are needed."""
+        """Propose the timers and tasks that are due, and request the turns that are needed."""
         ...
 
     def on_applied(self) -> None:
         """Do `schedule_work` after entries were applied."""
+        ...
+
+    async def drain(self) -> None:
+        """Finish or hand over the running tasks within a short time, because the group is closing."""
         ...
 
     def on_state_replaced(self) -> None:

@@ -32,6 +32,13 @@ def remember_scope(cls: type) -> None:
     _scopes[cls] = frame.f_globals, {name: it for name, it in local.items() if _is_type(it)}
 
 
+def scope_of_function(function: Any, machine: type) -> type:
+    """Return an owner with which `evaluate` sees the globals of a function, and a machine's local types."""
+    owner = type(function.__name__, (), {"__module__": function.__module__})
+    _scopes[owner] = function.__globals__, _scopes[machine][1]
+    return owner
+
+
 def _is_type(value: object) -> bool:
     return isinstance(value, type | TypeVar) or get_origin(value) is not None
 

@@ -1,11 +1,11 @@
-"""Collect and check the commands, queries and state that the class of a `Machine` declares."""
+"""Collect and check the commands, queries, tasks and state that the class of a `Machine` declares."""
 
 from __future__ import annotations
 
 import inspect
 import re
 import sys
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property, reduce
 from itertools import chain
 from typing import Any, ClassVar, Final, NamedTuple
@@ -22,7 +22,9 @@ from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
-from mosaik.machines.protocol.calls import Command, describe_misuse, preview
+from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
+from mosaik.machines.machine.tasks.declaration import TaskMethod
+from mosaik.machines.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.machines.values.classes import (
     require_storable_state,
 )
@@ -30,17 +32,20 @@ from mosaik.machines.values.kinds import key_bases, kinds_within, numbers_within
 from mosaik.machines.values.sets import stable_set_type
 from mosaik.machines.values.table import Table
 from mosaik.primitives.calls.adapter import Calls
-from mosaik.primitives.calls.compare import compare_calls
+from mosaik.primitives.calls.compare import command_names, compare_calls
 from mosaik.primitives.calls.defaults import call_defaults
-from mosaik.primitives.calls.names import NAME_FIELD
+from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encoding.depth import is_too_deep
 from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
 from mosaik.primitives.encoding.schema import describe_schema, required_version_of
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.schema_change import describe_refusals
 
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
+#: The limit for the call of a task, and for the command that it returns.
+_MAX_TASK_CALL: Final = 1 << 20
 
 
 class _Nothing(msgspec.Struct, tag="", tag_field=NAME_FIELD):
@@ -96,12 +101,17 @@ class Definition:
     """Everything that is derived from a machine's class and its type `arguments`.
 
     `bases` are the class and those of its bases that may declare something, in resolution order.
-    `commands` and `queries` have the handlers by the class of their calls. `local` names the attributes
-    that are marked as `Local`. An invalid declaration raises `ConfigError`.
+    `commands`, `queries` and `task_handlers` have the handlers by the class of their calls. `local` names
+    the attributes that are marked as `Local`. An invalid declaration raises `ConfigError`.
     """
 
     def __init__(
-        self, cls: type, bases: list[type], version: int, arguments: tuple[Any, ...] = ()
+        self,
+        cls: type,
+        bases: list[type],
+        version: int,
+        tasks: Mapping[str, TaskMethod],
+        arguments: tuple[Any, ...] = (),
     ) -> None:
         self._bindings = bind_variables(cls, arguments)
         self._name = cls.__name__
@@ -126,8 +136,15 @@ class Definition:
                 )
             table = self.commands if method.base is Command else self.queries
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
+        self.tasks: Final = tasks
+        self.task_handlers: Final[dict[type, Handler]] = {}
+        for name, task in tasks.items():
+            task.declare_for(cls)
+            self.task_handlers[task.call] = self._handler(task, f"task {name}")
+        #: The calls that the log or the rows may hold.
+        self._recorded: Final = self.commands | self.task_handlers
         self.command_type: Final = _union(
-            [*(it.call_type for it in self.commands.values()), *TIMER_COMMANDS]
+            [*(it.call_type for it in self._recorded.values()), *TIMER_COMMANDS, *TASK_COMMANDS]
         )
         self.query_type: Final = _union([each.call_type for each in self.queries.values()])
         self.query_codec: Final[Codec[Any]] = Codec(self.query_type)
@@ -147,11 +164,16 @@ class Definition:
                 f"{where} has since={method.since}, but the machine's version is {self._version}; "
                 f"declare the class with version={method.since}"
             )
-        bindings, call_type = self._bindings[method.owner], method.call
+        bindings, call_type = self._bindings.get(method.owner, {}), method.call
         if method.variables:
             call_type = call_type[tuple(bindings.get(each, each) for each in method.variables)]
         require_supported(call_type, where)
-        for path, part in annotations_within(call_type) if method.base is Command else ():
+        for path, part in annotations_within(call_type) if method.base is not Query else ():
+            if retired_of(part) < method.retired and isinstance(method, TaskMethod):
+                raise ConfigError(
+                    f"{path} is retired, but the arguments of a task cannot shrink. First replace "
+                    f"{where} with one that takes an id instead"
+                )
             if retired_of(part) < method.retired:
                 raise ConfigError(
                     f"{path} is retired, but the arguments of a command cannot shrink. Mark "
@@ -163,7 +185,7 @@ class Definition:
         return Handler(method, call_type, result_type, run, required_version_of(call_type))
 
     def required_version(self, request: object) -> int:
-        handler = self.commands.get(type(request)) or self.queries.get(type(request))
+        handler = self._recorded.get(type(request)) or self.queries.get(type(request))
         if handler is None:
             return 1
         since: int = handler.method.since
@@ -178,21 +200,31 @@ class Definition:
     def command_codec(self) -> Codec[Any]:
         return Codec(self.command_type, strict=True)
 
-    def encode_scheduled(self, command: object, version: int) -> bytes:
-        """Encode a timer's command, and check that `version` can run it."""
+    def encode_call(self, command: object, verb: str) -> tuple[bytes, Any]:
+        """Encode a call that is to run later. Return that, and the call as it will be decoded.
+
+        `verb` is "schedule" for a timer. For a task, it is "enqueue" or "return".
+        """
         try:
             # An inherited method builds the call of its own class, which a subclass may have extended.
-            is_own = type(command) in self.commands
+            is_own = type(command) in self._recorded
             codec = self.command_codec if is_own else Codec[Any](type(command))
-            if is_too_deep(codec.encode_checked(command)):
+            if is_too_deep(encoded := codec.encode_checked(command)):
                 raise CodecError("it is nested too deeply")
-            encoded = codec.encode_canonical(command, keep_zones=True)
+            if verb == "schedule":
+                encoded = codec.encode_canonical(command, keep_zones=True)
+            elif len(encoded) > _MAX_TASK_CALL:
+                raise CodecError(f"it takes more than {_MAX_TASK_CALL >> 20} MiB. Pass ids instead")
             decoded = self.command_codec.decode(encoded)
         except CodecError as error:
-            reason = describe_misuse(command, Command) or error.__cause__ or error
-            raise CodecError(
-                f"{self._name} cannot schedule {preview(command)}: {reason}"
-            ) from error
+            misuse = "" if verb == "enqueue" else describe_misuse(command, Command)
+            reason = misuse or error.__cause__ or error
+            raise CodecError(f"{self._name} cannot {verb} {preview(command)}: {reason}") from error
+        return encoded, decoded
+
+    def encode_scheduled(self, command: object, version: int, verb: str) -> bytes:
+        """Do `encode_call`, and check that `version` can run the call."""
+        encoded, decoded = self.encode_call(command, verb)
         if (
             type(decoded) in self.commands
             and self.commands[type(decoded)].method.retired <= version
@@ -201,13 +233,20 @@ class Definition:
         if (required := self.required_version(decoded)) > version:
             raise ConfigError(
                 f"{preview(command)} needs version {required}, but version {version} is in force; "
-                "check self.context.version before you schedule it"
+                f"check self.context.version before you {verb} it"
             )
         return encoded
 
     def schema(self, version: int) -> dict[str, str]:
         """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
-        return _schema(self.commands.values(), version)
+        return _schema(self._recorded.values(), version)
+
+    def periods(self, record: MachineRecord) -> dict[str, int | None]:
+        """Return the milliseconds of `every` for each task in a record, or None if this code lacks it."""
+        calls = sorted(command_names(dict(record.schema)))
+        names = [each.removeprefix(TASK_PREFIX) for each in calls if each.startswith(TASK_PREFIX)]
+        own = {name: task.options.every_ms for name, task in self.tasks.items()}
+        return {name: own.get(name) for name in names}
 
     def query_schema(self, version: int) -> dict[str, str]:
         return _schema(self.queries.values(), version)
@@ -239,7 +278,7 @@ class Definition:
                     f"{self._name}.{name} retires something in version {version}, but the machine's "
                     f"version is {self._version}; declare the class with version={version}"
                 )
-        for each in (*self.commands.values(), *self.queries.values()):
+        for each in (*self._recorded.values(), *self.queries.values()):
             if each.arguments_version is None:
                 continue
             current = describe_schema(each.call_type, self._version)

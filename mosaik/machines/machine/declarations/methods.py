@@ -91,8 +91,7 @@ class Method:
         self.owner = owner
         self._check_function(where)
         signature = inspect.signature(self.function)
-        parameters = list(signature.parameters.values())[1:]
-        self.arguments = {each.name: self._argument_type(each, where) for each in parameters}
+        parameters = self._declare_arguments(where)
         if signature.return_annotation is _EMPTY:
             raise ConfigError(f"{where}: annotate the result, with `-> None` if there is none")
         self.result = evaluate(signature.return_annotation, owner, where)
@@ -111,6 +110,11 @@ class Method:
         else:
             self.call = self._define_call(where, parameters)
             self.call.__qualname__ = f"{owner.__qualname__}.{attribute}"
+
+    def _declare_arguments(self, where: str) -> list[inspect.Parameter]:
+        parameters = list(inspect.signature(self.function).parameters.values())[1:]
+        self.arguments = {each.name: self._argument_type(each, where) for each in parameters}
+        return parameters
 
     def _check_function(self, where: str) -> None:
         function = inspect.unwrap(self.function)

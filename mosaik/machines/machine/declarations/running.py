@@ -16,6 +16,11 @@ def track(runner: object) -> None:
 
 def is_running() -> bool:
     """Return True if the calling thread is in a transaction of any machine."""
+    return active_runner() is not None
+
+
+def active_runner() -> Any:
+    """Return the `Runner` of the calling thread's transaction, or None."""
     # Unlike an iterator, this list is safe from other threads that create machines.
     runners = (reference() for reference in _runners.valuerefs())
-    return any(each is not None and each.current.transaction is not None for each in runners)
+    return next((each for each in runners if each and each.current.transaction is not None), None)

@@ -37,14 +37,15 @@ from mosaik.machines.protocol.calls import Command
 from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
 
-#: The limit for all timers. Each counts with its key, its command and `_OVERHEAD` bytes.
-_MAX_BYTES: Final = 128 << 20
+#: The limit for all timers, and again for all tasks. A timer counts with its key, its command and
+#: `_OVERHEAD` bytes.
+MAX_SCHEDULED_BYTES: Final = 128 << 20
 _OVERHEAD: Final = 128
 #: The limit for one timer's command. An entry must have room for it next to a failure.
 MAX_TIMER_COMMAND: Final = 15 << 20
 _MAX_KEY: Final = 1024
 #: About 300 years, in seconds.
-_MAX_DELAY: Final = 1e10
+MAX_DELAY: Final = 1e10
 #: The delay after a timer's first failure, and the longest one.
 _FIRST_RETRY_MS: Final = 1000
 _MAX_RETRY_MS: Final = 5 * 60 * 1000
@@ -101,11 +102,17 @@ class TimerFailures(NamedTuple):
     attempts: int = 0
 
 
-def check_timer_key(key: object) -> str:
+def check_key(key: object, what: str = "key") -> str:
     """Return a valid key, or raise `ConfigError`."""
     if not isinstance(key, str) or len(key) > _MAX_KEY:
-        raise ConfigError(f"key must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
-    return key
+        raise ConfigError(f"{what} must be a str of up to {_MAX_KEY} characters, not {key!r:.100}")
+    return str.__str__(key)  # A subclass of str may not survive a snapshot.
+
+
+def retry_delay_ms(failures: int, first_ms: int = _FIRST_RETRY_MS) -> int:
+    """Return the delay after so many failures. It doubles, up to a limit."""
+    doublings = min(failures - 1, _MAX_RETRY_MS.bit_length())
+    return max(first_ms, min(first_ms << doublings, _MAX_RETRY_MS))
 
 
 def _size(timer: Timer | None) -> int:
@@ -160,8 +167,7 @@ def failed_timers_in(rows: Rows) -> Iterator[Timer]:
 
 def retry_changes(rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int) -> list[Change]:
     """Return the changes that set a timer again, after it was removed and its command has failed."""
-    doublings = min(failures.attempts - 1, _MAX_RETRY_MS.bit_length())
-    retry = timer._replace(due_ms=now_ms + min(_FIRST_RETRY_MS << doublings, _MAX_RETRY_MS))
+    retry = timer._replace(due_ms=now_ms + retry_delay_ms(failures.attempts))
     staged = TimerChanges(rows)
     staged.stage(retry.key, retry)  # Its removal has made room for it.
     changes = staged.changes()
@@ -182,24 +188,23 @@ class TimerChanges:
 
     def start(self, key: object, command: bytes, now_ms: int, after: object) -> None:
         """Stage a timer. Raise `ConfigError` if it exceeds a limit."""
-        key = check_timer_key(key)
-        if not isinstance(after, int | float) or not abs(after) <= _MAX_DELAY:
-            raise ConfigError(f"after must be seconds up to {_MAX_DELAY:g}, not {after!r:.100}")
+        key = check_key(key)
+        if not isinstance(after, int | float) or not abs(after) <= MAX_DELAY:
+            raise ConfigError(f"after must be seconds up to {MAX_DELAY:g}, not {after!r:.100}")
         if len(command) > MAX_TIMER_COMMAND:
             raise ConfigError(
                 f"the command of the timer {key!r:.100} takes more than {MAX_TIMER_COMMAND >> 20} MiB. "
                 "Pass ids instead of large arguments"
             )
-        key = key.encode().decode()  # A subclass of str may not survive a snapshot.
         # At least a millisecond, so that a new timer never precedes one that is already due.
         self.stage(key, Timer(now_ms + max(1, ceil(round(after * 1000, 3))), key, command))
 
     def stage(self, key: str, timer: Timer | None) -> None:
         """Replace the timer with a key. None cancels it."""
         growth = _size(timer) - _size(self._staged.get(key, find_timer(self._rows, key)))
-        if self._bytes + growth > _MAX_BYTES:
+        if self._bytes + growth > MAX_SCHEDULED_BYTES:
             raise ConfigError(
-                f"the machine's timers have reached the limit of {_MAX_BYTES >> 20} MiB. Cancel "
+                f"the machine's timers have reached the limit of {MAX_SCHEDULED_BYTES >> 20} MiB. Cancel "
                 "some, or pass ids instead of large arguments"
             )
         self._bytes += growth

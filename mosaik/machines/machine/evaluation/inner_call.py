@@ -22,6 +22,7 @@ class InnerCall:
         self._where: Final = where
         self._enclosing: Final = transaction.access.savepoint
         self._event_count: Final = len(transaction.events)
+        self._task_count: Final = len(transaction.tasks)
         self._savepoint: Final = Savepoint(transaction.access.check, ContainerView)
         for each in arguments:
             self._savepoint.watch(each)
@@ -52,4 +53,5 @@ class InnerCall:
             error.args = copy.args
             vars(error).update(vars(copy))
         del self._transaction.events[self._event_count :]
+        del self._transaction.tasks[self._task_count :]
         self._savepoint.undo()

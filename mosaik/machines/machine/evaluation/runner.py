@@ -73,9 +73,12 @@ from mosaik.machines.machine.evaluation.retirement import (
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace, assigned_form
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
+from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
-from mosaik.machines.protocol.calls import preview, text_of
+from mosaik.machines.protocol.calls import describe_error, preview, text_of
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.protocol.events import EventHistory
 from mosaik.machines.values.copying import copy_value, detach
@@ -95,10 +98,14 @@ _MAX_FAILURE_BYTES: Final = 3900
 
 @dataclass(slots=True)
 class Draft:
-    """A private copy of the rows, and the revision of the newest event."""
+    """A private copy of the rows, and the revision of the newest event.
+
+    `follows_commands` tells the hooks that a command has led to these rows.
+    """
 
     rows: Rows
     event_revision: int
+    follows_commands: bool = False
 
     def timer(self, key: str) -> Timer | None:
         return find_timer(self.rows, key)
@@ -196,6 +203,13 @@ class Runner:
     def with_earliest_keys(self, payloads: list[bytes]) -> list[bytes]:
         """Likewise for `CommandsInForce.with_earliest_keys`."""
         return self.commands.with_earliest_keys(payloads)
+
+    def encode_deferred(self, call: object, version: int, verb: str) -> bytes:
+        """Encode the call of a timer or task as every member can read it; see `Definition.encode_call`."""
+        # The copy has real containers in place of views.
+        encoded = self.definition.encode_scheduled(copy_value(call), version, verb)
+        is_migration = version > self.record.version  # That precedes its record.
+        return encoded if is_migration else self.commands.limit(encoded, f"it {verb}s")
 
     # -- attributes ---------------------------------------------------------------------------------
 
@@ -299,17 +313,22 @@ class Runner:
     ) -> Evaluated:
         """Run a command, and advance the draft by its effects, which may take `room` bytes."""
         timer, fired, attempts = None, list[Change](), 0
+        tasks: TaskStore | None = None
         if type(command) is FireTimer:
             timer = first_timer(draft.rows)
             if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
-                effects = CommandEffects(CommandStatus.SUCCEEDED, None)
-                return Evaluated(effects, encode_effects(effects), None)
+                return _succeeded(None, [])
             attempts = failures_of(draft.rows, timer).attempts
             fired = draft.remove_timer(timer.key)
         elif type(command) is CancelTimer:
             removal = draft.remove_timer(command.key)
-            effects = CommandEffects(CommandStatus.SUCCEEDED, bool(removal), removal)
-            return Evaluated(effects, encode_effects(effects), None)
+            return _succeeded(bool(removal), removal)
+        elif isinstance(command, TaskCommand):
+            tasks = TaskStore(draft.rows)
+            count = command.apply(tasks, context.cursor.term, context.time_ms)
+            fired = tasks.changes
+            if not (count and isinstance(command, FinishRun) and command.command):
+                return _succeeded(count, fired)
         transaction = self._begin(draft, context, budget, self._in_force)
         try:
             effects = self._evaluate(transaction, command, timer, context.version)
@@ -326,6 +345,9 @@ class Runner:
             if timer is not None and len(timer.command) <= MAX_TIMER_COMMAND:  # 0.10 had no limit.
                 failures = TimerFailures(type(error).__name__, attempts + 1)
                 fired += draft.retry_timer(timer, failures, context.time_ms)
+            if tasks is not None and isinstance(command, FinishRun):
+                command.revert(tasks, error, context.time_ms)
+                fired = tasks.changes
             effects = CommandEffects(
                 CommandStatus.FAILED, self.results.encode(_failure(error)), fired
             )
@@ -341,8 +363,15 @@ class Runner:
     ) -> CommandEffects:
         check = transaction.access.check
         check()
+        has_caller = False
         if timer is not None:
             command = self.commands.read(timer.command)
+        elif type(command) is FinishRun and command.command:
+            command = self.commands.admit(command.command)
+            if (required := self.definition.required_version(command)) > version:
+                raise AdditionNotInForce.of(f"it needs version {required}")
+        else:
+            has_caller = True
         if (handler := self.definition.commands.get(command.__class__)) is None:
             raise CodecError(
                 f"{preview(command)} is not a command of {type(self._machine).__name__}"
@@ -361,7 +390,7 @@ class Runner:
             check()  # The command may have replaced the budget's error with its own.
             raise
         self.settings.require_unchanged()
-        if timer is not None:
+        if not has_caller:
             result = None
         elif isinstance(result, ERROR_RESULTS):
             kind = Rejected if isinstance(result, Rejected) else CommandFailed
@@ -488,6 +517,7 @@ class Runner:
             rewrite = Rewrite(renamed=is_newest, extended=is_newest and not is_pinned)
             add(remove_retired(workspace, draft.rows, each, budget.check, rewrite))
 
+        add(self._prepare_tasks(draft, record, context.time_ms))
         if (origin := draft.rows.value(ORIGIN)) is not None:
             start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
             workspace = self._in_force
@@ -509,6 +539,19 @@ class Runner:
             access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
             add(Transaction(workspace, access).kept_defaults())
         return split_effects(effects, budget)
+
+    def _prepare_tasks(self, draft: Draft, record: MachineRecord, now_ms: int) -> list[Change]:
+        """Return the changes that hold the tasks of a restored state, and add the periodic ones.
+
+        A command could add those too. But two clusters that have formed apart merge only if one has none.
+        """
+        rows, periods = draft.rows, self.definition.periods(record)
+        store = TaskStore(rows)
+        may_get_tasks = draft.follows_commands and bool(periods or self.definition.tasks)
+        if ORIGIN in rows.heads and (has_had_tasks(rows) or may_get_tasks):
+            lifecycle.hold(store, now_ms)
+        lifecycle.set_periods(store, lifecycle.changed_periods(store, periods), now_ms)
+        return store.undo()
 
     def _migrate(self, version: int) -> None:
         self._machine.migrate(version)
@@ -597,6 +640,11 @@ class Runner:
         return self.history.compacted < self._old_events_revision
 
 
+def _succeeded(result: int | None, changes: list[Change]) -> Evaluated:
+    effects = CommandEffects(CommandStatus.SUCCEEDED, result, changes)
+    return Evaluated(effects, encode_effects(effects), None)
+
+
 def _too_large(size: int, room: int) -> CodecError:
     return CodecError(
         f"the changed rows, events and result take {size:,} bytes, but the log entry has room for "
@@ -608,5 +656,5 @@ def _failure(error: BaseException) -> CommandFailed:
     for cls in (TimeLimitExceeded, AdditionNotInForce):
         if isinstance(error, cls):
             return cls(text_of(error))
-    text = f"{type(error).__name__}: {text_of(error)}"
+    text = describe_error(error)
     return CommandFailed(text.encode()[:_MAX_FAILURE_BYTES].decode(errors="ignore"))

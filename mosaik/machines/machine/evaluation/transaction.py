@@ -1,4 +1,4 @@
-"""`Transaction`: the attributes, timers and events of one command, query or hook.
+"""`Transaction`: the attributes, timers, tasks and events of one command, query or hook.
 
 Theory of operation
 -------------------
@@ -46,6 +46,7 @@ from mosaik.machines.machine.rows.store import (
     Change,
     Rows,
 )
+from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, requested_changes
 from mosaik.machines.machine.views.access import UNSAVED, Access, changed_by_query
 from mosaik.machines.machine.views.deques import DequeView
 from mosaik.machines.machine.views.elements import Elements
@@ -200,6 +201,7 @@ class Transaction:
         "context",
         "events",
         "revision",
+        "tasks",
         "timers",
     )
 
@@ -211,6 +213,7 @@ class Transaction:
         self.revision = revision
         self.events: list[tuple[str, bytes]] = []
         self.timers: TimerChanges | None = None
+        self.tasks: list[Enqueue | Cancel] = []
         self._values: dict[str, Any] = {}
         #: The cell from which each attribute in one row was decoded.
         self._loaded: dict[str, Cell] = {}
@@ -343,6 +346,8 @@ class Transaction:
             self._require_recorded_kinds(changes)
         if self.timers is not None:
             changes += self.timers.changes()
+        if self.tasks:
+            changes += requested_changes(access.rows, self.tasks, access.check)
         return changes
 
     def _require_recorded_kinds(self, changes: list[Change]) -> None:

@@ -12,7 +12,7 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.machine.declarations.schedule import (
     CancelTimer,
     Timer,
-    check_timer_key,
+    check_key,
     failed_timers_in,
     failures_of,
     timers_in,
@@ -47,7 +47,7 @@ class _Schedule:
         return await asyncio.to_thread(lambda: {name: key for name, key in held if name in wanted})
 
     def cancellation(self, key: str) -> CancelTimer:
-        return CancelTimer(check_timer_key(key))
+        return CancelTimer(check_key(key))
 
 
 class EffectsKind:

@@ -62,6 +62,9 @@ class ReplayLeader:
                 self.follow_leadership()
             self.schedule_work()
 
+    async def drain(self) -> None:
+        pass  # Only a `Machine` has tasks.
+
     def on_state_replaced(self) -> None:
         self._stop_clock()
 

@@ -3,6 +3,7 @@
 * `evaluator` decides what runs when, and has the theory of operation.
 * `tip` runs commands on the state at the end of the log.
 * `migration` runs ``migrate`` and ``on_new_cluster``.
-* `alarm` proposes the timers that are due.
+* `alarm` proposes the timers and tasks that are due.
+* `worker` runs the tasks.
 * `owner` connects them to the event loop and the consensus core.
 """

@@ -27,6 +27,7 @@ class Migration:
         self._runner = runner
         self._isolation = applier.isolation
         self._draft = runner.fork()
+        self._draft.follows_commands = applier.metadata(b"").first_command > 0
         cursor = Cursor(position.term, position.index)
         self._context = applier.context_at(position.time_ms)._replace(cursor=cursor, checksum=0)
         self._record = record

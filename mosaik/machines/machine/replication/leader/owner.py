@@ -1,9 +1,10 @@
-"""`MachineLeader`, which connects the evaluator and the alarm to the event loop and the consensus core."""
+"""`MachineLeader`, which connects commands, timers and tasks to the event loop and the consensus core."""
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import Final
 
@@ -17,6 +18,8 @@ from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.alarm import Alarm
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator, Proposal
+from mosaik.machines.machine.replication.leader.worker import TaskWorker
+from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.machines.protocol.calls import name_of
 
 log = logging.getLogger("mosaik.groups")
@@ -27,6 +30,8 @@ _REPORT_INTERVAL: Final = 1.0
 #: loop, and would time out if each of them ran a slow command.
 _LONG_SLICE: Final = 0.1
 _PAUSE: Final = 0.02
+#: The most timers in one round. It keeps a mass expiry from delaying other commands.
+_ROUND: Final = 256
 
 
 class MachineLeader:
@@ -46,15 +51,19 @@ class MachineLeader:
         self._runner = runner
         self._applier = applier
         self._loop = asyncio.get_running_loop()
-        self._alarm = Alarm(runner, port.turns, propose)
+        self._alarm = Alarm(port.turns, propose)
+        #: It starts at one and doubles. A timer that kills the process takes its round with it, but
+        #: after a few restarts it is the first in the schedule, where an operator finds it.
+        self._round_size = 1
+        self._worker = TaskWorker(port, runner, applier, propose, self._is_news)
         allows = GroupProtocol(port, applier).allows
         self.evaluator: Final = Evaluator(
             machine, runner, applier, self._spawn, self._on_failed, allows
         )
         self._resigned_term = 0
         self._paused_until = -inf
-        #: The classes of the commands and exceptions that were reported in the current interval.
-        self._reported: set[tuple[type, type]] = set()
+        #: The kinds of failure that were reported in the current interval.
+        self._reported: set[object] = set()
         self._interval_end = -inf
 
     def submit(
@@ -68,6 +77,10 @@ class MachineLeader:
 
     def follow_leadership(self) -> None:
         self.evaluator.follow(self._port.view)
+        self._worker.follow_leadership()
+
+    async def drain(self) -> None:
+        await self._worker.drain()
 
     def on_applied(self) -> None:
         self.schedule_work()
@@ -105,29 +118,45 @@ class MachineLeader:
                 port.turns.request()
             else:
                 port.turns.request_by(deadline)
-        if port.config.consensus.safe_mode:
+        if not self._applier.is_readable:
             return
-        if self._applier.is_readable and (timer := self._runner.next_timer()) is not None:
+        self._worker.poll(port.core)
+        if not port.config.consensus.safe_mode and (timer := self._runner.next_timer()) is not None:
             now = self._loop.time()
-            self._alarm.poll(timer, now, port.core.log_time(now))
+            time_ms = port.core.log_time(now)
+            self._alarm.poll(timer, timer.due_ms - time_ms, now, self._due_timers(time_ms))
+
+    def _due_timers(self, time_ms: int) -> Iterator[FireTimer]:
+        size, self._round_size = self._round_size, min(2 * self._round_size, _ROUND)
+        for timer in islice(self._runner.timers(), size):
+            if timer.due_ms > time_ms:
+                break
+            yield FireTimer(timer.key)
 
     def _spawn(self, function: Callable[[], None]) -> None:
         start_in_thread(None, function).add_done_callback(lambda _: self._port.wake())
 
-    def _on_failed(self, index: int, command: object, error: BaseException) -> None:
-        activity = self._port.activity
-        activity.counters.commands_failed += 1
+    def _is_news(self, kind: object) -> bool:
+        """Return True for the first failure of its kind in the current interval."""
         if (now := self._loop.time()) >= self._interval_end:
             self._interval_end = now + _REPORT_INTERVAL
             self._reported.clear()
-        kind: tuple[type, type] = (type(command), type(error))
-        if kind in self._reported:
-            return
+        is_news = kind not in self._reported
         self._reported.add(kind)
+        return is_news
+
+    def _on_failed(self, index: int, command: object, error: BaseException) -> None:
+        activity = self._port.activity
+        activity.counters.commands_failed += 1
+        kind: tuple[type, type] = (type(command), type(error))
+        if not self._is_news(kind):
+            return
         message = f"command {index} ({name_of(kind[0])}) failed with {type(error).__name__}"
         activity.remember("command_failed", message, logging.WARNING)
         if isinstance(command, FireTimer):
             message += f", for the timer {command.key!r}, which will be tried again"
+        elif isinstance(command, FinishRun):
+            message += f", in the command that the task {command.id} returned"
         extra = activity.log_fields("command_failed", index=index)
         log.error("%s: %s", self._port.name, message, exc_info=error, extra=extra)
 

@@ -1,0 +1,261 @@
+"""`TaskWorker`, which runs the tasks of a `Machine` at the leader. The rules are in `tasks.lifecycle`.
+
+Theory of operation
+-------------------
+The worker acts on the applied rows alone, and only once they include an entry of its term. It proposes what
+they lack: the end of earlier leaders' runs, and the start of due tasks. It calls a function for each run of
+its term that appears in them, and proposes the outcome until the run disappears. Every applied entry and
+every due time wakes it, so nothing polls.
+
+A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from mosaik._util.pacing import Backoff
+from mosaik.consensus import Consensus
+from mosaik.errors import Offline
+from mosaik.groups.runtime.machine.apply import Applier
+from mosaik.groups.runtime.machine.kind import Propose
+from mosaik.groups.runtime.port import CorePort, LeaderTerm
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.leader.alarm import Alarm
+from mosaik.machines.machine.tasks.commands import (
+    AdoptTasks,
+    FailRun,
+    HandOverRun,
+    StartTasks,
+    TaskCommand,
+)
+from mosaik.machines.machine.tasks.execution import Execution
+from mosaik.machines.machine.tasks.lifecycle import changed_periods, next_start
+from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
+
+log = logging.getLogger("mosaik.groups")
+
+#: Seconds for which a closing leader lets its runs finish, and again waits for the log to take the others.
+_CLOSE_GRACE: Final = 1.0
+#: The first and the longest delay in seconds before an outcome is proposed again.
+_FIRST_RETRY: Final = 0.05
+_LONGEST_RETRY: Final = 5.0
+
+
+@dataclass(slots=True)
+class _Run:
+    """A run of this leader. ``timer`` is its timeout, and later the next proposal of its ``outcome``."""
+
+    execution: Execution
+    timer: asyncio.TimerHandle
+    outcome: TaskCommand | None = None
+    backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_RETRY, _LONGEST_RETRY))
+
+
+class TaskWorker:
+    """Every member has this object. ``is_news`` limits the rate at which a kind of failure is logged."""
+
+    def __init__(
+        self,
+        port: CorePort,
+        runner: Runner,
+        applier: Applier,
+        propose: Propose,
+        is_news: Callable[[object], bool],
+    ) -> None:
+        self._port = port
+        self._runner = runner
+        self._applier = applier
+        self._propose = propose
+        self._is_news = is_news
+        self._loop = asyncio.get_running_loop()
+        self._alarm = Alarm(port.turns, propose)
+        self._leadership: LeaderTerm | None = None
+        self._has_adopted = False
+        #: The applied index and the `run_stamps` with which `_runs` was last compared.
+        self._seen_index = 0
+        self._seen_stamps: dict[str, int] = {}
+        self._runs: Final[dict[str, _Run]] = {}
+        #: The functions that have outlived their runs.
+        self._lingering: Final[set[Execution]] = set()
+        self._is_closing = False
+        self._is_idle: Final = asyncio.Event()
+
+    def follow_leadership(self) -> None:
+        """Cancel all runs if this node's term as the leader has ended."""
+        port = self._port
+        leadership = port.leadership if port.view is not None and port.view.is_leader else None
+        if leadership != self._leadership:
+            self._leadership = leadership
+            self._has_adopted = False
+            self._seen_index = 0
+            self._seen_stamps = {}
+            for id in [*self._runs]:
+                self._forget(id)
+            self._is_idle.set()
+
+    def poll(self, core: Consensus) -> None:
+        """At the leader, start and stop functions, and propose what is due. The state must be readable."""
+        runner, applier, leadership = self._runner, self._applier, self._leadership
+        if leadership is None or not (runner.definition.tasks or has_had_tasks(runner.rows)):
+            return
+        # After a restore from a snapshot, the rows may show runs again that have ended.
+        if applier.last_id.term != leadership.term or applier.applied < self._seen_index:
+            return
+        store = TaskStore(runner.rows)
+        if applier.applied > self._seen_index:
+            self._seen_index = applier.applied
+            self._follow_rows(store, leadership.term)
+        if self._alarm.is_ringing:
+            return
+        if self._is_closing:
+            if not self._runs:
+                self._is_idle.set()
+        elif self._has_adopted or self._adopt(store, core):
+            self._start_due(store, core)
+
+    def _adopt(self, store: TaskStore, core: Consensus) -> bool:
+        """Propose what a new leader must change. Return True if there is nothing."""
+        term = core.view.term
+        periods = changed_periods(store, self._runner.definition.periods(self._runner.record))
+        orphan = next((task for task in store.running() if task.term != term), None)
+        self._has_adopted = orphan is None and not periods
+        if not self._has_adopted:
+            adoption = AdoptTasks(term, core.leads_by_transfer, periods)
+            self._alarm.poll((term, orphan), 0, self._loop.time(), [adoption])
+        return self._has_adopted
+
+    def _start_due(self, store: TaskStore, core: Consensus) -> None:
+        if self._port.config.consensus.safe_mode:
+            return
+        taken = Counter(each.task.name for each in self._lingering)
+        declared = self._runner.definition.tasks.items()
+        slots = {name: each.options.concurrency - taken[name] for name, each in declared}
+        now = self._loop.time()
+        time_ms = core.log_time(now)
+        if (upcoming := next_start(store, slots, time_ms)) is not None:
+            due_ms, task = upcoming
+            self._alarm.poll(task, due_ms - time_ms, now, [StartTasks(core.view.term, slots)])
+
+    def _follow_rows(self, store: TaskStore, term: int) -> None:
+        seen, stamps = self._seen_stamps, store.run_stamps()
+        if stamps == seen:
+            return
+        self._seen_stamps = stamps
+        for id in self._runs.keys() - stamps.keys():
+            self._forget(id)
+        changed = (store.find(id) for id, stamp in stamps.items() if seen.get(id) != stamp)
+        for task in filter(None, changed):
+            if task.id in self._runs and self._runs[task.id].execution.task.runs != task.runs:
+                self._forget(task.id)
+            if task.term == term and task.id not in self._runs:
+                self._begin(task)
+            if task.term == term and task.phase is Phase.CANCELLING:
+                self._runs[task.id].execution.cancel()
+
+    # -- one run ------------------------------------------------------------------------------------
+
+    def _begin(self, task: TaskState) -> None:
+        port = self._port
+        execution = Execution(self._runner, task, port.borrow_handle())
+        timeout = execution.method.options.timeout
+        run = _Run(execution, self._later(timeout, lambda: self._on_timeout(run)))
+        self._runs[task.id] = run
+        execution.stopped.add_done_callback(lambda _: port.guarded(partial(self._on_stopped, run)))
+        port.isolation.run(execution.start)
+
+    def _later(self, seconds: float, work: Callable[[], None]) -> asyncio.TimerHandle:
+        return self._loop.call_later(seconds, self._port.guarded, work)
+
+    def _is_current(self, run: _Run) -> bool:
+        return self._runs.get(run.execution.task.id) is run
+
+    def _on_timeout(self, run: _Run) -> None:
+        execution = run.execution
+        if not execution.stopped.done():
+            timeout = execution.method.options.timeout
+            error = TimeoutError(
+                f"the run took more than {timeout:g} s, which is the task's timeout"
+            )
+            self._conclude(run, execution.failure(error))
+
+    def _on_stopped(self, run: _Run) -> None:
+        execution = run.execution
+        if execution in self._lingering:
+            self._lingering.remove(execution)
+            if self._leadership is not None:
+                self._port.turns.request()
+        if self._is_current(run) and run.outcome is None:
+            self._conclude(run, execution.stopped.result())
+
+    def _conclude(self, run: _Run, outcome: TaskCommand) -> None:
+        if isinstance(outcome, FailRun):
+            if self._is_closing:  # The application may have closed what the function uses.
+                outcome = HandOverRun(outcome.id, outcome.run)
+            elif not run.execution.is_cancelled:
+                self._log_failure(run.execution, outcome)
+        run.outcome = outcome
+        self._stop(run)
+        self._submit(run)
+
+    def _submit(self, run: _Run) -> None:
+        """Propose the outcome of a run, again and again while the rows show that run."""
+
+        def repeat_later() -> None:
+            if self._is_current(run):
+                run.timer = self._later(run.backoff.next(), partial(self._submit, run))
+
+        def on_done(proposal: asyncio.Future[Any]) -> None:
+            proposal.exception()  # Only the rows tell whether it has counted.
+            repeat_later()
+
+        try:
+            self._propose(run.outcome).add_done_callback(on_done)
+        except Offline:
+            repeat_later()
+
+    def _stop(self, run: _Run) -> None:
+        run.timer.cancel()
+        if not run.execution.stopped.done():
+            run.execution.cancel()
+            self._lingering.add(run.execution)
+
+    def _forget(self, id: str) -> None:
+        self._stop(self._runs.pop(id))
+
+    def _log_failure(self, execution: Execution, outcome: FailRun) -> None:
+        task, error, activity = execution.task, execution.error, self._port.activity
+        if not self._is_news((task.name, type(error), outcome.retry_ms is None)):
+            return
+        message = f"task {task.name} ({task.id}) failed with {type(error).__name__}"
+        if outcome.retry_ms is None and not task.every_ms:
+            activity.remember("task_failed", message, logging.WARNING)
+            level, sequel = logging.ERROR, "is kept for `mosaik task retry`"
+        else:
+            level, sequel = logging.WARNING, "will be tried again"
+        extra = activity.log_fields("task_failed", task=task.name, task_id=task.id)
+        template = "%s: %s in attempt %d, and %s"
+        name = self._port.name
+        log.log(level, template, name, message, task.runs, sequel, exc_info=error, extra=extra)
+
+    # -- closing ------------------------------------------------------------------------------------
+
+    async def drain(self) -> None:
+        """Start nothing more. Let the runs finish, and hand over those that take longer."""
+        self._is_closing = True
+        await self._wait_until_idle()
+        for run in self._runs.values():
+            if run.outcome is None:
+                self._conclude(run, HandOverRun(run.execution.task.id, run.execution.task.runs))
+        await self._wait_until_idle()
+
+    async def _wait_until_idle(self) -> None:
+        if self._leadership is not None and (self._runs or self._alarm.is_ringing):
+            self._is_idle.clear()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._is_idle.wait(), _CLOSE_GRACE)

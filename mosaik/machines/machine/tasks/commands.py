@@ -1,0 +1,168 @@
+"""The internal commands with which the leader and operators change tasks. See `lifecycle`.
+
+Each may be proposed twice, or reach a later leader. It checks the rows, and then does nothing.
+"""
+
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from mosaik.errors import AdditionNotInForce
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.machines.machine.tasks.store import Phase, TaskStore
+from mosaik.machines.protocol.calls import Command, describe_error
+from mosaik.primitives.calls.names import NAME_FIELD
+from mosaik.primitives.entry import InternalCommand
+
+#: The most tasks that one entry changes.
+BATCH: Final = 256
+#: An entry that logs calls again takes no further one after these bytes.
+_BATCH_BYTES: Final = 1 << 20
+
+
+class TaskCommand(
+    msgspec.Struct,
+    Command[int],
+    InternalCommand,
+    frozen=True,
+    tag_field=NAME_FIELD,
+    forbid_unknown_fields=True,
+):
+    """A command that runs no code of the application."""
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        """Change the rows for an entry with this term and log time, and count the tasks concerned."""
+        raise NotImplementedError
+
+
+class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
+    """The leader of `term` ends the runs of earlier leaders, and records its code's `periods`."""
+
+    term: int
+    is_handover: bool
+    periods: dict[str, int]
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        if term != self.term:
+            return 0
+        lifecycle.set_periods(store, self.periods, now_ms)
+        orphans = [*islice((task for task in store.running() if task.term != term), BATCH)]
+        for task in orphans:
+            is_free = self.is_handover and task.term == term - 1
+            lifecycle.interrupt(store, task, now_ms, is_lost=not is_free)
+        return len(orphans)
+
+
+class StartTasks(TaskCommand, frozen=True, tag="@start_tasks"):
+    """The leader of `term` starts up to `limit` due tasks. See `next_start` for `slots`."""
+
+    term: int
+    slots: dict[str, int]
+    limit: int = BATCH
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        started = 0
+        limit = self.limit if term == self.term else 0
+        while started < limit and lifecycle.start_next(store, self.slots, term, now_ms):
+            started += 1
+        return started
+
+
+class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
+    """A run has returned. `Runner.run` runs the encoded `command` in the same entry, if there is one."""
+
+    id: str
+    run: int
+    command: bytes | None = None
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        if (task := lifecycle.find_run(store, self.id, self.run)) is None:
+            return 0
+        lifecycle.finish(store, task, now_ms)
+        return 1
+
+    def revert(self, store: TaskStore, cause: BaseException, now_ms: int) -> None:
+        """Take back `apply`, because the command has failed.
+
+        If it needs only the end of a rollout, the run stays, and its leader proposes the outcome again.
+        """
+        store.undo()
+        task = store.find(self.id)
+        assert task is not None
+        error = f"{describe_error(cause)} (in the command that the task returned)"
+        if isinstance(cause, AdditionNotInForce) and task.phase is Phase.RUNNING:
+            store.update(task, error=error)
+        else:
+            lifecycle.fail(store, task, error, None, now_ms)
+
+
+class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
+    """A run has raised or timed out. See `lifecycle.fail` for `retry_ms`."""
+
+    id: str
+    run: int
+    error: str
+    retry_ms: int | None
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        if (task := lifecycle.find_run(store, self.id, self.run)) is None:
+            return 0
+        if task.phase is Phase.CANCELLING:
+            lifecycle.finish(store, task, now_ms)
+        else:
+            lifecycle.fail(store, task, self.error, self.retry_ms, now_ms)
+        return 1
+
+
+class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
+    """A leader that is closing gives up a run."""
+
+    id: str
+    run: int
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        if (task := lifecycle.find_run(store, self.id, self.run)) is None:
+            return 0
+        lifecycle.interrupt(store, task, now_ms, is_lost=False)
+        return 1
+
+
+class CancelTasks(TaskCommand, frozen=True, tag="@cancel_tasks"):
+    """An operator cancels up to `BATCH` tasks."""
+
+    ids: list[str]
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        count = 0
+        for task in filter(None, map(store.find, self.ids)):
+            lifecycle.cancel(store, task, now_ms)
+            count += 1
+        return count
+
+
+class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
+    """An operator retries those of up to `BATCH` tasks that have failed. Large ones end the entry early."""
+
+    ids: list[str]
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        count = size = 0
+        for task in filter(None, map(store.find, self.ids)):
+            if task.phase is Phase.FAILED and size < _BATCH_BYTES:
+                size += len(store.call_of(task))
+                lifecycle.retry(store, task, now_ms)
+                count += 1
+        return count
+
+
+class ReleaseTasks(TaskCommand, frozen=True, tag="@release_tasks"):
+    """An operator ends the hold after a restore. The result is 1 if there was one."""
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        was_held = store.is_held
+        store.set_held(is_held=False)
+        return int(was_held)
+
+
+TASK_COMMANDS: Final = tuple(TaskCommand.__subclasses__())

@@ -1,0 +1,295 @@
+"""The `task` decorator.
+
+The call of a task is encoded as that of a command, under a name with `TASK_PREFIX`, and is part of the same
+schema. So a new task or argument comes into force as an addition, and pending calls outlive edits as
+timers do.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from functools import partial, update_wrapper
+from math import ceil
+from typing import (
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    NamedTuple,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    overload,
+)
+
+from mosaik._util.validation import Seconds, seconds
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.declarations.annotations import scope_of_function
+from mosaik.machines.machine.declarations.methods import Method
+from mosaik.machines.machine.declarations.running import active_runner
+from mosaik.machines.machine.declarations.schedule import MAX_DELAY, check_key, retry_delay_ms
+from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, new_id
+from mosaik.machines.protocol.calls import Command
+from mosaik.primitives.calls.names import TASK_PREFIX
+from mosaik.primitives.entry import InternalCommand
+
+P = ParamSpec("P")
+R = TypeVar("R", bound=Command[Any] | Awaitable[Command[Any] | None] | None)
+
+_MAX_CONCURRENCY: Final = 1000
+_MAX_NAME: Final = 100
+
+
+class TaskOptions(NamedTuple):
+    """The arguments of `task`. They are not recorded, so those of the leader's code apply."""
+
+    attempts: int
+    timeout: float
+    backoff_ms: int
+    concurrency: int
+    every_ms: int
+
+    def retry_ms(self, failures: int) -> int | None:
+        """Return the delay after so many failures, or None if the attempts are used up."""
+        return retry_delay_ms(failures, self.backoff_ms) if failures < self.attempts else None
+
+
+class TaskMethod(Method):
+    """The function of a task. Its first parameter is the run, where a command has the machine."""
+
+    def __init__(self, function: Any, name: str | None, options: TaskOptions) -> None:
+        _require_task_function(function, is_periodic=bool(options.every_ms))
+        name = function.__name__ if name is None else name
+        if type(name) is not str or not name.isidentifier() or len(name) > _MAX_NAME:
+            raise ConfigError(f"a task's name must be that of a function, not {name!r:.120}")
+        super().__init__(function, InternalCommand, TASK_PREFIX + name, 1)
+        self.task_name: Final = name
+        self.options: Final = options
+        self.is_async: Final = inspect.iscoroutinefunction(function)
+        self.result = None
+
+    def declare_for(self, machine: type) -> None:
+        """Create the struct of its calls. That waits for a machine, whose types may follow the function."""
+        if not hasattr(self, "call"):
+            self.owner = scope_of_function(inspect.unwrap(self.function), machine)
+            parameters = self._declare_arguments(f"task {self.task_name}")
+            self.call = self._define_call(self.task_name, parameters)
+
+
+def _require_task_function(function: Any, *, is_periodic: bool) -> None:
+    if not inspect.isfunction(function):
+        raise ConfigError(f"@task decorates a function, not {function!r}; pass options by keyword")
+    name = function.__name__
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"task {name} is a generator; return one command or None instead")
+    parameters = [*inspect.signature(function).parameters.values()]
+    if parameters and parameters[0].name == "self":
+        raise ConfigError(
+            f"task {name} is a method, but it runs outside the machine. Define it above the class, "
+            f"as `def {name}(run: TaskRun, ...)`, and add tasks=[{name}] to the class statement"
+        )
+    if not any(it.name == "run" or "TaskRun" in str(it.annotation) for it in parameters[:1]):
+        raise ConfigError(f"task {name} must take `run: TaskRun` as its first argument")
+    if is_periodic and any(each.default is each.empty for each in parameters[1:]):
+        raise ConfigError(f"task {name} is periodic, so give its arguments defaults")
+
+
+class TaskRequest(Generic[P]):
+    """A task with the options of one call. `Task.using` returns it."""
+
+    def __init__(
+        self,
+        method: TaskMethod,
+        after_ms: int = 0,
+        key: str | None = None,
+        queue: str | None = None,
+    ) -> None:
+        self._method = method
+        self._after_ms = after_ms
+        self._key = key
+        self._queue = queue
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """From a command, enqueue a call. If the command raises, there is no task.
+
+        The arguments are those of the function without the run. They are encoded at once, and may take 1 MiB.
+        The command fails if pending and failed tasks would exceed 128 MiB, at about 400 bytes each besides
+        their arguments.
+
+        Returns:
+            The task's id; see `TaskRun`.
+
+        Raises:
+            ConfigError: No command is running, or its machine does not list the task.
+            CodecError: An argument is not of its type.
+            AdditionNotInForce: Some member's code lacks the task.
+        """
+        method, runner = self._method, self._runner("enqueue")
+        transaction = runner.current.transaction
+        context = transaction.context
+        call = runner.encode_deferred(method.call(*args, **kwargs), context.version, "enqueue")
+        due_ms = context.time_ms + self._after_ms
+        request = Enqueue(new_id(), method.task_name, call, due_ms, self._key, self._queue)
+        transaction.tasks.append(request)
+        return request.id
+
+    def _runner(self, verb: str) -> Any:
+        """Return the `Runner` whose command is running."""
+        runner, name = active_runner(), self._method.function.__name__
+        if runner is None or runner.current.transaction.access.is_query:
+            raise ConfigError(
+                f"{name}.{verb}() works only in a command, on its own thread. Call it in a @command "
+                "method, and pass that to execute() or return it from a task. In a test, use "
+                "mosaik.testing.MachineHarness"
+            )
+        runner.current.transaction.access.check()
+        if self._method.task_name not in runner.definition.tasks or not hasattr(
+            self._method, "call"
+        ):
+            raise ConfigError(
+                f"the machine does not list the task {name}; add tasks=[{name}] to its class statement"
+            )
+        return runner
+
+
+class Task(TaskRequest[P], Generic[P, R]):
+    """A function that `task` has decorated. Calling it calls the function, as a unit test may."""
+
+    def __init__(self, method: TaskMethod) -> None:
+        super().__init__(method)
+        update_wrapper(self, method.function, updated=())
+
+    def __call__(self, run: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        function: Callable[..., R] = self._method.function
+        if active_runner() is not None:
+            raise ConfigError(
+                f"a machine cannot call a task; write {function.__name__}.enqueue(...)"
+            )
+        return function(run, *args, **kwargs)
+
+    def using(
+        self, *, after: Seconds = 0.0, key: str | None = None, queue: str | None = None
+    ) -> TaskRequest[P]:
+        """Return the task with options for `enqueue`.
+
+        Args:
+            after: The delay in seconds of log time, up to 1e10. Zero or less means none.
+            key: A name of up to 1,024 characters, for `cancel`. The new task replaces one of this function
+                with the same key, unless that has started.
+            queue: A name of up to 1,024 characters. The tasks of a queue, whatever their functions, run one
+                at a time in the order of enqueueing. A delay or a retry holds up those behind it.
+
+        Raises:
+            ConfigError: An option is invalid.
+        """
+        delay = seconds("after", after, least=-MAX_DELAY, most=MAX_DELAY)
+        key = None if key is None else check_key(key)
+        queue = None if queue is None else check_key(queue, "queue")
+        return TaskRequest(self._method, max(0, _milliseconds(delay)), key, queue)
+
+    def cancel(self, key: str) -> None:
+        """From a command, cancel the tasks of this function with a key. Failed ones stay.
+
+        A running task is asked to stop, and is not retried. If it returns a command all the same, that is
+        applied.
+
+        Raises:
+            ConfigError: No command is running, or its machine does not list the task.
+        """
+        transaction = self._runner("cancel").current.transaction
+        transaction.tasks.append(Cancel(self._method.task_name, check_key(key)))
+
+    def __repr__(self) -> str:
+        return f"<task {self._method.task_name}>"
+
+
+def methods_of(tasks: Any, where: str) -> dict[str, TaskMethod]:
+    """Return the functions in the ``tasks`` of a class statement by name, or raise `ConfigError`."""
+    if not hasattr(tasks, "__iter__"):
+        raise ConfigError(f"{where}: tasks must be a list, as in tasks=[charge], not {tasks!r}")
+    methods: dict[str, TaskMethod] = {}
+    for each in tasks:
+        if not isinstance(each, Task):
+            raise ConfigError(f"{where}: {each!r} is no task; make @task its outermost decorator")
+        method = each._method  # pyright: ignore[reportPrivateUsage]
+        if methods.setdefault(method.task_name, method) is not method:
+            raise ConfigError(
+                f"{where}: two tasks are named {method.task_name!r}; give one of them another name="
+            )
+    return methods
+
+
+class _TaskDecorator(Protocol):
+    def __call__(self, function: Callable[Concatenate[Any, P], R], /) -> Task[P, R]: ...
+
+
+@overload
+def task(function: Callable[Concatenate[Any, P], R], /) -> Task[P, R]: ...
+@overload
+def task(
+    *,
+    name: str | None = None,
+    attempts: int = 10,
+    timeout: Seconds = 60.0,
+    backoff: Seconds = 1.0,
+    concurrency: int | None = None,
+    every: Seconds | None = None,
+) -> _TaskDecorator: ...
+def task(
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    attempts: int = 10,
+    timeout: Seconds = 60.0,
+    backoff: Seconds = 1.0,
+    concurrency: int | None = None,
+    every: Seconds | None = None,
+) -> Any:
+    """Declare a function that a command enqueues, and that the leader runs after the commit.
+
+    The function takes a `TaskRun`, and then annotated arguments as a command does. List it in the class
+    statement: ``class Shop(Machine, name="shop", tasks=[charge])``. An ``async def`` runs on the group's
+    event loop, and a plain function on a thread.
+
+    It runs at least once, and two runs can overlap. It may return a command, which is applied exactly once.
+    If it raises, it is retried. After its last attempt, or at once if it raises `Rejected`, it is kept as
+    failed until an operator retries or cancels it.
+
+    Args:
+        function: The function, when the decorator is used without arguments.
+        name: The task's name in the log. By default it is the function's. Pass the old name when you
+            rename a function that has pending tasks.
+        attempts: How many runs may raise or time out. A change of leader uses up none.
+        timeout: The seconds after which a run is cancelled, and counts as failed.
+        backoff: The seconds before the first retry. The delay doubles, up to 5 minutes or this value.
+        concurrency: How many of these tasks may run at once, up to 1,000. By default it is 20, and 1 for a
+            periodic task.
+        every: The period in seconds, for a task that needs no `Task.enqueue`. It first runs one period after
+            it was deployed, skips the periods that it has missed, and goes on after a failure.
+
+    Raises:
+        ConfigError: An option or the function's signature is invalid.
+    """
+    if concurrency is None:
+        concurrency = 20 if every is None else 1
+    if type(attempts) is not int or attempts < 1:
+        raise ConfigError(f"attempts must be an integer from 1, not {attempts!r}")
+    if type(concurrency) is not int or not 1 <= concurrency <= _MAX_CONCURRENCY:
+        raise ConfigError(
+            f"concurrency must be an integer from 1 to {_MAX_CONCURRENCY}, not {concurrency!r}"
+        )
+    duration = partial(seconds, least=0.001, most=MAX_DELAY)
+    every_ms = 0 if every is None else _milliseconds(duration("every", every))
+    backoff_ms = _milliseconds(duration("backoff", backoff, least=0))
+    options = TaskOptions(attempts, duration("timeout", timeout), backoff_ms, concurrency, every_ms)
+
+    def decorate(function: Any) -> Any:
+        return Task[Any, Any](TaskMethod(function, name, options))
+
+    return decorate if function is None else decorate(function)
+
+
+def _milliseconds(duration: float) -> int:
+    return ceil(round(duration * 1000, 3))

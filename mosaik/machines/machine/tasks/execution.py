@@ -1,0 +1,128 @@
+"""`Execution`: one call of a task's function, and the command that reports its outcome."""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from inspect import isawaitable, iscoroutine
+from typing import Any, Final
+
+from mosaik._util.threads import LastingExecutor
+from mosaik.errors import CodecError, Rejected
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
+from mosaik.machines.machine.tasks.run import LiveRun
+from mosaik.machines.machine.tasks.store import TaskState, TaskStore
+from mosaik.machines.protocol.calls import Command, describe_error
+
+#: The tasks' own `concurrency` limits the threads.
+_threads: Final = LastingExecutor(sys.maxsize, "mosaik-task")
+
+
+class Execution:
+    """A run that the applied rows show. Use it on the event loop.
+
+    Attributes:
+        stopped: Done when the function has returned or raised. Its result is the outcome to propose.
+        error: The exception of a run that has failed.
+    """
+
+    def __init__(self, runner: Runner, task: TaskState, group: Any) -> None:
+        self.task: Final = task
+        self.method: Final = runner.definition.tasks[task.name]
+        self._runner = runner
+        self._run = LiveRun(task.id, task.runs, group)
+        self._loop = asyncio.get_running_loop()
+        self._coroutine: asyncio.Task[None] | None = None
+        self.stopped: Final[asyncio.Future[FinishRun | FailRun]] = self._loop.create_future()
+        self.error: BaseException | None = None
+
+    def start(self) -> None:
+        """Call the function in a copy of the current context. It does not raise."""
+        runner = self._runner
+        try:
+            arguments = runner.read_command(TaskStore(runner.rows).call_of(self.task))
+            call = partial(
+                runner.definition.task_handlers[self.method.call].run, self._run, arguments
+            )
+            if self.method.is_async:
+                self._start_coroutine(call)
+            else:
+                _threads.submit(copy_context().run, self._call_in_thread, call)
+        except Exception as error:  # noqa: BLE001 - a validator may raise anything, and threads run out
+            self._on_raised(error)
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self._run.is_cancelled
+
+    def cancel(self) -> None:
+        """Ask the function to stop. A second request would interrupt its cleanup."""
+        if self._coroutine is not None and not self.is_cancelled:
+            self._coroutine.cancel()
+        self._run.is_cancelled = True
+
+    def failure(self, error: BaseException, *, is_final: bool = False) -> FailRun:
+        """Record an error, and return the outcome for it."""
+        self.error = error
+        retry_ms = None if is_final else self.method.options.retry_ms(self.task.failures + 1)
+        return FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms)
+
+    def _call_in_thread(self, call: Callable[[], object]) -> None:
+        try:
+            report = partial(self._on_returned, call())
+        except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
+            report = partial(self._on_raised, error)
+        with suppress(RuntimeError):  # The event loop may be closed.
+            self._loop.call_soon_threadsafe(report)
+
+    def _start_coroutine(self, call: Callable[[], Any]) -> None:
+        async def await_call() -> None:
+            try:
+                result = await call()
+            except (KeyboardInterrupt, GeneratorExit):
+                raise  # These are meant for the owner of the event loop.
+            except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
+                self._on_raised(error)
+            else:
+                self._on_result(result)
+
+        def on_done(_: object) -> None:
+            if not self.stopped.done():  # It was cancelled before its first step.
+                self._on_raised(asyncio.CancelledError())
+
+        self._coroutine = self._loop.create_task(await_call(), name=f"mosaik task {self.task.name}")
+        self._coroutine.add_done_callback(on_done)
+
+    def _on_returned(self, result: object) -> None:
+        """A decorator can make an ``async def`` look like a plain function, which returns a coroutine."""
+        if not isawaitable(result):
+            self._on_result(result)
+        elif self.is_cancelled and iscoroutine(result):
+            result.close()
+            self._on_raised(asyncio.CancelledError())
+        else:
+            self._start_coroutine(lambda: result)
+
+    def _on_raised(self, error: BaseException) -> None:
+        self.stopped.set_result(self.failure(error, is_final=isinstance(error, Rejected)))
+
+    def _on_result(self, result: object) -> None:
+        try:
+            command = None if result is None else self._encode(result)
+        except Exception as error:  # noqa: BLE001 - the encoder of a registered type may raise anything
+            # The work is done, so a retry would only repeat it.
+            self.stopped.set_result(self.failure(error, is_final=True))
+        else:
+            self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
+
+    def _encode(self, result: object) -> bytes:
+        kind = type(result).__name__
+        if not issubclass(type(result), Command):
+            raise CodecError(
+                f"the task {self.task.name} returned a value of type {kind}. Return None, or a command "
+                "that stores the result"
+            )
+        return self._runner.definition.encode_call(result, "return")[0]

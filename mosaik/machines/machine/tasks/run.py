@@ -1,0 +1,125 @@
+"""`TaskRun`, the first argument of a task."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from threading import get_native_id
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from mosaik._system.gevent import Latch
+from mosaik.errors import ConfigError, GroupTerminated
+
+if TYPE_CHECKING:
+    from mosaik._util.validation import Seconds
+    from mosaik.groups import Consistency, Group
+    from mosaik.machines.protocol.calls import Command, Query
+    from mosaik.primitives.position import Applied
+
+T = TypeVar("T")
+
+#: Seconds after which a waiting thread looks whether the event loop still exists.
+_CHECK_INTERVAL: Final = 1.0
+
+
+class TaskRun:
+    """One run of a task. mosaik creates it. To call a task's function in a unit test, create one yourself.
+
+    Args:
+        id: See the attribute.
+        attempt: See the attribute.
+        group: What `group` returns, such as a mock.
+
+    Attributes:
+        id: The task's id, a UUID. It is the same in every run, also after a restore, and no other task
+            has it. Give it to the receiver as an idempotency key. Each period of a periodic task has its own.
+        attempt: The number of this run, from 1. It also counts the runs that a change of leader has
+            interrupted, so it can exceed ``attempts``.
+        is_cancelled: True once the run should stop: it was cancelled or has timed out, or this node no
+            longer leads. A coroutine also gets `asyncio.CancelledError`. A plain function has only this.
+    """
+
+    def __init__(self, id: str = "test", attempt: int = 1, group: Any = None) -> None:
+        self.id: Final = id
+        self.attempt: Final = attempt
+        self.is_cancelled = False
+        self._group = group
+
+    @property
+    def group(self) -> Group[Any, Any, Any]:
+        """The group on this node, for example to query the state. Closing it has no effect.
+
+        In a plain function, it has `query` and `execute`, which block and need no ``await``. Annotate the
+        run as `mosaik.blocking.TaskRun` to tell a type checker so.
+        """
+        if self._group is None:
+            raise ConfigError("this TaskRun has no group; run the task through MachineHarness")
+        group: Group[Any, Any, Any] = self._group
+        return group
+
+    def __repr__(self) -> str:
+        return f"TaskRun({self.id!r}, attempt={self.attempt})"
+
+
+class LiveRun(TaskRun):
+    """A run whose group lives on the running event loop, and may be used by any thread."""
+
+    def __init__(self, id: str, attempt: int, group: Any) -> None:
+        super().__init__(id, attempt, group)
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = get_native_id()
+
+    @property
+    def group(self) -> Any:
+        is_on_loop = get_native_id() == self._loop_thread
+        return self._group if is_on_loop else ThreadGroup(self._group, self._loop)
+
+
+class ThreadGroup:
+    """The group of a task that is a plain function. Its methods block."""
+
+    def __init__(self, group: Group[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
+        self._group = group
+        self._loop = loop
+
+    @property
+    def node_name(self) -> str:
+        """This node's name, as operators see it."""
+        return self._group.node_name
+
+    def query(self, query: Query[T], consistency: Consistency | None = None) -> T:
+        """Do `mosaik.Group.query`."""
+        options = () if consistency is None else (consistency,)
+        return self._wait(lambda: self._group.query(query, *options))
+
+    def execute(
+        self,
+        command: Command[T],
+        *,
+        timeout: Seconds | None = None,
+        idempotency_key: str | None = None,
+    ) -> Applied[T]:
+        """Do `mosaik.Group.execute`. Unlike a returned command, it is applied once in every run."""
+        return self._wait(
+            lambda: self._group.execute(command, timeout=timeout, idempotency_key=idempotency_key)
+        )
+
+    def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
+        # Not `run_coroutine_threadsafe`, whose lock gevent replaces with one that is not for threads.
+        finished = Latch()
+        calls: list[asyncio.Task[T]] = []
+
+        async def call() -> T:
+            return await work()
+
+        def start() -> None:
+            calls.append(asyncio.create_task(call()))
+            calls[0].add_done_callback(lambda _: finished.set())
+
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(start)
+        while not finished.is_set:
+            if self._loop.is_closed():
+                raise GroupTerminated("the group has ended on this node")
+            finished.block(_CHECK_INTERVAL)
+        return calls[0].result()
