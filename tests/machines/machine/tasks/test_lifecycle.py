@@ -1,0 +1,313 @@
+"""The rules for tasks, as one log shows them. The test takes the part of the leaders."""
+
+import random
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+import pytest
+
+from mosaik import ConfigError, Cursor
+from mosaik.machines import ApplyContext
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.effects import decode_effects
+from mosaik.machines.machine.evaluation.inner_call import InnerCall
+from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.machines.machine.tasks.commands import (
+    AdoptTasks,
+    CancelTasks,
+    FailRun,
+    FinishRun,
+    RetryTasks,
+    StartTasks,
+)
+from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
+from tests.machines.machine.tasks.support import Office
+from tests.planting import Change, edits, returns, skips
+
+
+class Log:
+    """A leader's draft and the applied state, which must stay equal."""
+
+    def __init__(self) -> None:
+        self.machine = Office()
+        runner = runner_of(self.machine)
+        assert runner is not None
+        self.runner = runner
+        self.term = 1
+        self.time_ms = 0
+        self.draft = runner.fork()
+        runner.join(self._context, Budget)
+
+    def _context(self) -> ApplyContext:
+        return ApplyContext(Cursor(self.term, 1), self.time_ms, bytes(32))
+
+    def append(self, command: object, room: int = 1 << 20) -> BaseException | None:
+        _, encoded, error = self.runner.run(self.draft, command, self._context(), Budget(), room)
+        self.runner.apply(decode_effects(encoded))
+        assert [*self.draft.rows.snapshot()] == [*self.runner.rows.snapshot()]
+        return error
+
+    @property
+    def tasks(self) -> dict[str, TaskState]:
+        store = TaskStore(self.runner.rows)
+        calls = ((msgspec.msgpack.decode(store.call_of(it)), it) for it in store.all())
+        return {call.get("label", "tick"): task for call, task in calls}
+
+    def start(self, after: float = 0, **slots: int) -> list[str]:
+        """Start what is due after some seconds, and name all that runs."""
+        self.time_ms += round(after * 1000)
+        self.append(StartTasks(self.term, slots or {"job": 9, "chore": 9, "tick": 9}))
+        return [label for label, task in self.tasks.items() if task.is_running]
+
+    def success(self, label: str) -> FinishRun:
+        task = self.tasks[label]
+        return FinishRun(task.id, task.runs, msgspec.msgpack.encode(Office.done(label)))
+
+    def finish(self, label: str) -> None:
+        self.append(self.success(label))
+
+    def fail(self, label: str, retry_ms: int | None) -> None:
+        self.append(FailRun(self.tasks[label].id, self.tasks[label].runs, "OSError: x", retry_ms))
+
+    def elect(self, *, is_handover: bool = False, **periods: int) -> None:
+        self.term += 1
+        self.append(AdoptTasks(self.term, is_handover, periods))
+
+
+def command_without_effect_leaves_no_task(log: Log) -> None:
+    log.append(Office.add("rejected"))
+    assert log.append(Office.add("broken"))
+    assert log.append(Office.add("too large for its entry"), room=100)
+    assert not log.tasks
+
+
+def inner_command_that_raises_leaves_no_task(log: Log) -> None:
+    log.append(Office.add_all(["a", "rejected", "b"]))
+    assert [*log.tasks] == ["a", "b"]
+
+
+def start_that_reaches_a_later_leader_does_nothing(log: Log) -> None:
+    log.append(Office.add("a"))
+    log.elect()
+    log.append(StartTasks(1, {"job": 1}))
+    assert not log.tasks["a"].runs
+
+
+def outcome_of_a_replaced_run_is_refused(log: Log) -> None:
+    log.append(Office.add("a"))
+    log.start()
+    stale = log.success("a")
+    log.elect()
+    log.append(stale)
+    log.start()
+    log.append(stale)
+    log.append(FailRun(stale.id, stale.run, "late", None))
+    assert (log.start(), log.machine.finished) == (["a"], [])
+
+
+def repeated_outcome_applies_its_command_once(log: Log) -> None:
+    log.append(Office.add("a"))
+    log.start()
+    for outcome in [log.success("a")] * 2:
+        log.append(outcome)
+    assert (log.tasks, log.machine.finished) == ({}, ["a"])
+
+
+def task_is_kept_if_its_command_fails_but_not_if_that_is_rejected(log: Log) -> None:
+    log.append(Office.add_all(["later rejected", "later broken"]))
+    for label in log.start():
+        log.finish(label)
+    assert [(it.phase, it.error[:8]) for it in log.tasks.values()] == [(Phase.FAILED, "KeyError")]
+    assert not log.machine.finished
+
+
+def id_is_not_reused_by_a_copy_of_the_state(log: Log) -> None:
+    copy = Log()
+    for each in log, copy:
+        each.append(Office.add("a"))
+    assert log.tasks["a"].id != copy.tasks["a"].id
+
+
+def handover_is_free(log: Log) -> None:
+    log.append(Office.add("a"))
+    for _ in range(5):
+        assert log.start() == ["a"]
+        log.elect(is_handover=True)
+    assert (log.tasks["a"].failures, log.tasks["a"].lost_runs) == (0, 0)
+
+
+def only_the_task_that_kills_leaders_is_set_aside(log: Log) -> None:
+    log.append(Office.add_all(["before", "killer", "behind"]))
+    for _ in range(10):
+        if "killer" in (running := log.start(after=5)):
+            log.elect()
+        elif running:
+            log.finish(running[0])
+    assert log.machine.finished == ["before", "behind"]
+    killer = log.tasks["killer"]
+    assert (killer.phase, killer.lost_runs, killer.failures) == (Phase.FAILED, 3, 0)
+
+
+def suspect_holds_up_other_tasks_for_a_limited_time(log: Log) -> None:
+    log.append(Office.add("suspect"))
+    for _ in range(2):
+        log.start()
+        log.elect()
+    log.append(Office.add("long"))
+    assert log.start() == ["long"]
+    log.append(Office.add("new"))
+    assert log.start(after=5) == ["long"]
+    assert log.start(after=10) == ["suspect", "long"]
+    assert log.start(after=10) == ["suspect", "long", "new"]
+
+
+def queue_follows_the_log_through_delays_and_retries(log: Log) -> None:
+    log.append(Office.add("a", after=5, queue="q"))
+    log.append(Office.add_all(["chore", "c"], "q"))
+    assert (log.start(), log.start(after=5)) == ([], ["a"])
+    log.fail("a", 1000)
+    assert (log.start(), log.start(after=1)) == ([], ["a"])
+    log.finish("a")
+    assert log.start() == ["chore"]
+
+
+def failed_task_releases_its_queue_and_is_retried_at_its_end(log: Log) -> None:
+    log.append(Office.add_all(["a", "b"], "q"))
+    id = log.tasks[log.start()[0]].id
+    log.fail("a", None)
+    log.append(RetryTasks([id]))
+    assert log.start() == ["b"]
+    log.finish("b")
+    assert (log.start(), log.tasks["a"].id, log.tasks["a"].runs) == (["a"], id, 2)
+
+
+def task_that_the_leader_lacks_waits_and_others_keep_their_limit(log: Log) -> None:
+    log.append(Office.add_all(["chore", "a", "b", "c"]))
+    assert log.start(job=2) == log.start(job=2) == ["a", "b"]
+    assert not log.tasks["chore"].runs
+
+
+def key_replaces_only_an_unstarted_task_of_its_function(log: Log) -> None:
+    log.append(Office.add("retried", key="k"))
+    log.start()
+    log.fail("retried", 1000)
+    for label in "replaced", "chore", "last":
+        log.append(Office.add(label, key="k"))
+    assert [*log.tasks] == ["retried", "chore", "last"]
+    log.append(Office.drop("k"))
+    assert [*log.tasks] == ["chore"]
+
+
+def cancelled_run_keeps_its_slot_and_queue_and_is_not_retried(log: Log) -> None:
+    log.append(Office.add_all(["a", "b", "c"], "q"))
+    log.start()
+    log.append(CancelTasks([log.tasks["a"].id]))
+    assert log.start() == ["a"]
+    log.fail("a", 0)
+    assert log.start() == ["b"]
+    log.append(CancelTasks([log.tasks["b"].id]))
+    log.elect()
+    assert [*log.tasks] == ["c"]
+
+
+def periodic_task_skips_missed_periods_and_outlives_failures(log: Log) -> None:
+    log.elect(tick=10_000)
+    assert (log.start(after=9), log.start(after=1), log.start(after=35)) == ([], ["tick"], ["tick"])
+    first = log.tasks["tick"]
+    log.fail("tick", None)
+    second = log.tasks["tick"]
+    assert (second.due_ms, second.error, second.id == first.id) == (50_000, "OSError: x", False)
+    log.start(after=5)
+    log.finish("tick")
+    assert (TaskStore(log.runner.rows).count, log.tasks["tick"].error) == (1, "")
+
+
+def failed_tasks_count_towards_the_limit(log: Log) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lifecycle, "MAX_SCHEDULED_BYTES", 500)
+        log.append(Office.add("a"))
+        log.start()
+        log.fail("a", None)
+        error = log.append(Office.add("b"))
+    assert isinstance(error, ConfigError)
+    assert "mosaik task list" in str(error)
+    assert [*log.tasks] == ["a"]
+
+
+RULES: Final[dict[Callable[[Log], None], Change]] = {
+    command_without_effect_leaves_no_task: edits(
+        lifecycle.requested_changes, "store.undo()", "store.changes"
+    ),
+    inner_command_that_raises_leaves_no_task: edits(InnerCall._undo, "self._task_count", "99"),
+    start_that_reaches_a_later_leader_does_nothing: edits(StartTasks.apply, "self.term", "term"),
+    outcome_of_a_replaced_run_is_refused: edits(lifecycle.find_run, "task.runs == run", "True"),
+    repeated_outcome_applies_its_command_once: edits(FinishRun.apply, "return 0", "return 1"),
+    task_is_kept_if_its_command_fails_but_not_if_that_is_rejected: skips(FinishRun.revert),
+    id_is_not_reused_by_a_copy_of_the_state: edits(lifecycle.new_id, "uuid4()", "1"),
+    handover_is_free: edits(AdoptTasks.apply, "not is_free", "True"),
+    only_the_task_that_kills_leaders_is_set_aside: returns(TaskState.is_suspect, False),
+    suspect_holds_up_other_tasks_for_a_limited_time: returns(TaskStore.running_suspect, None),
+    queue_follows_the_log_through_delays_and_retries: returns(TaskStore.head_of, None),
+    failed_task_releases_its_queue_and_is_retried_at_its_end: skips(lifecycle._advance_queue),
+    task_that_the_leader_lacks_waits_and_others_keep_their_limit: edits(
+        lifecycle.next_start, "it.name, 0", "it.name, 1"
+    ),
+    key_replaces_only_an_unstarted_task_of_its_function: edits(
+        lifecycle.requested_changes, "started=False", "started=True"
+    ),
+    cancelled_run_keeps_its_slot_and_queue_and_is_not_retried: edits(
+        lifecycle.cancel, "task.is_running", "False"
+    ),
+    periodic_task_skips_missed_periods_and_outlives_failures: edits(
+        lifecycle._next_period, "missed + 1", "1"
+    ),
+    failed_tasks_count_towards_the_limit: returns(TaskStore.size, 0),
+}
+
+
+@pytest.mark.parametrize("scenario", RULES)
+def test_rule_holds_and_fails_with_planted_bug(
+    scenario: Callable[[Log], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scenario(Log())
+    RULES[scenario].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        scenario(Log())
+
+
+def take_random_step(log: Log, rng: random.Random, label: str) -> None:
+    names = [None, "", "a", "ab"]
+    other = rng.choice([*log.tasks])
+    steps: list[Callable[[], object]] = [
+        lambda: log.append(Office.add(label, rng.choice([0, 3]), *rng.choices(names, k=2))),
+        lambda: log.start(rng.choice([0, 4]), job=3, tick=1),
+        lambda: log.finish(other),
+        lambda: log.fail(other, rng.choice([None, 500])),
+        lambda: log.append(Office.drop("a")),
+        lambda: log.append(CancelTasks([log.tasks[other].id])),
+        lambda: log.append(RetryTasks([it.id for it in log.tasks.values()])),
+        lambda: log.elect(tick=rng.choice([1000, 9000])),
+    ]
+    rng.choices(steps, [4, 4, 4, 3, 1, 1, 1, 2])[0]()
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("seed", range(10))
+def test_index_and_queues_match_the_states_after_random_steps(seed: int) -> None:
+    log, rng = Log(), random.Random(seed)
+    log.elect(tick=5000)
+    for step in range(300):
+        take_random_step(log, rng, str(step))
+        store, rebuilt = TaskStore(log.runner.rows), Rows()
+        queues: set[str | None] = set()
+        for task in store.all():
+            TaskStore(rebuilt).add(task, store.call_of(task))
+            if task.phase is not Phase.FAILED:
+                assert (task.phase is Phase.BLOCKED) == (task.queue in queues - {None})
+                queues.add(task.queue)
+        assert {*rebuilt.snapshot()} <= {*log.runner.rows.snapshot()}
+        assert len([*store.periodic()]) == 1
+        assert store.count_running("job") <= 3

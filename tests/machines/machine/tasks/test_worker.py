@@ -1,0 +1,233 @@
+"""Tasks in a real group: when their functions are called, cancelled and called again."""
+
+import asyncio
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from mosaik import TaskRun, command
+from mosaik.consensus.raft import transfer
+from mosaik.errors import AdditionNotInForce
+from mosaik.groups.bonds.quiescence import Quiescence
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.replication.leader.worker import TaskWorker
+from mosaik.machines.machine.tasks.execution import Execution
+from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
+from tests.groups.fakes import World
+from tests.groups.upgrades.support import Node, Nodes
+from tests.machines.machine.tasks.support import SCRIPT, Bare, Office, Ticking, refuse
+from tests.planting import Change, edits, returns, skips
+from tests.waiting import leave_time, until
+
+Scenario = Callable[[World, Nodes], Awaitable[None]]
+
+
+@pytest.fixture
+def nodes(world: World, tmp_path: Path) -> Nodes:
+    return Nodes(world, tmp_path)
+
+
+def tasks_of(node: Node) -> list[TaskState]:
+    runner = runner_of(node.machine)
+    assert runner is not None
+    return [*TaskStore(runner.rows).all()]
+
+
+async def form_three(nodes: Nodes) -> list[Node]:
+    await nodes.form(Office(), Office(), Office())
+    return await nodes.by_role()
+
+
+async def start_endless(node: Node) -> TaskRun:
+    SCRIPT.bodies["endless"] = lambda _: asyncio.Event().wait()
+    await node.group.execute(Office.add("endless", key="k", queue="q"))
+    await until(lambda: SCRIPT.runs)
+    return SCRIPT.runs[0][1]
+
+
+async def nothing_runs_before_its_start_is_committed(world: World, nodes: Nodes) -> None:
+    leader, follower, _ = await form_three(nodes)
+    await leader.group.execute(Office.add("a", after=0.5))
+    world.hub.isolate(leader.peer)
+    lost = leader.group.feed(Office.add("lost"))
+    await until(lambda: follower.machine.finished)
+    lost.cancel()
+    assert SCRIPT.labels == ["a"]
+
+
+async def deposed_leader_cancels_its_run_and_the_next_repeats_it(
+    world: World, nodes: Nodes
+) -> None:
+    leader, follower, _ = await form_three(nodes)
+    first = await start_endless(leader)
+    SCRIPT.bodies.clear()
+    world.hub.isolate(leader.peer)
+    await until(lambda: follower.machine.finished and not leader.group.is_leader)
+    assert [(run.id, run.attempt) for _, run in SCRIPT.runs] == [(first.id, 1), (first.id, 2)]
+    assert first.is_cancelled
+
+
+async def transfer_is_free_and_a_followers_restart_disturbs_nothing(_: World, nodes: Nodes) -> None:
+    leader, follower, other = await form_three(nodes)
+    first = await start_endless(leader)
+    await other.restart(Office())
+    assert not first.is_cancelled
+    await leader.group.transfer_leadership(follower.peer)
+    await until(lambda: len(SCRIPT.runs) == 2)
+    assert [(it.failures, it.lost_runs) for it in tasks_of(follower)] == [(0, 0)]
+
+
+async def close_lets_short_runs_finish_and_hands_over_the_rest(_: World, nodes: Nodes) -> None:
+    (node,) = await nodes.form(Office())
+    await start_endless(node)
+    SCRIPT.bodies["short"] = lambda _: asyncio.sleep(0.2)
+    await node.group.execute(Office.add("short"))
+    await until(lambda: len(SCRIPT.runs) == 2)
+    await node.restart(Office())
+    await until(lambda: len(SCRIPT.runs) >= 3)
+    assert [(it.runs, it.failures, it.lost_runs) for it in tasks_of(node)] == [(2, 0, 0)]
+
+
+async def safe_mode_holds_tasks(_: World, nodes: Nodes) -> None:
+    (node,) = await nodes.form(Office(), safe_mode=True)
+    await node.group.execute(Office.add("a"))
+    await leave_time(1)
+    assert not SCRIPT.runs
+    await node.restart(Office(), safe_mode=False)
+    await until(lambda: node.machine.finished)
+
+
+async def thread_that_outlives_its_timeout_keeps_its_slot(_: World, nodes: Nodes) -> None:
+    (node,) = await nodes.form(Office())
+    release = threading.Event()
+    SCRIPT.bodies["chore"] = lambda run: release.wait() and Office.done(str(run.attempt))
+    try:
+        await node.group.execute(Office.add("chore"))
+        await until(lambda: tasks_of(node)[0].error.startswith("TimeoutError"))
+        await leave_time(0.5)
+        assert [run.is_cancelled for _, run in SCRIPT.runs] == [True]
+    finally:
+        release.set()
+    await until(lambda: not tasks_of(node))
+    assert node.machine.finished == ["2"]
+
+
+RULES: Final[dict[Scenario, Change]] = {
+    nothing_runs_before_its_start_is_committed: edits(
+        TaskWorker._start_due, "= upcoming", "= upcoming; due_ms <= time_ms and self._begin(task)"
+    ),
+    deposed_leader_cancels_its_run_and_the_next_repeats_it: skips(Execution.cancel),
+    transfer_is_free_and_a_followers_restart_disturbs_nothing: skips(transfer.on_received),
+    close_lets_short_runs_finish_and_hands_over_the_rest: edits(
+        TaskWorker.drain, "run.outcome is None", "False"
+    ),
+    safe_mode_holds_tasks: edits(TaskWorker._start_due, ".safe_mode", ".safe_mode and False"),
+    thread_that_outlives_its_timeout_keeps_its_slot: edits(
+        TaskWorker._start_due, "taken[name]", "0"
+    ),
+}
+
+
+@pytest.mark.parametrize("scenario", RULES)
+async def test_rule_holds(scenario: Scenario, world: World, nodes: Nodes) -> None:
+    await scenario(world, nodes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", RULES)
+async def test_rule_fails_with_planted_bug(
+    scenario: Scenario, world: World, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    RULES[scenario].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await scenario(world, nodes)
+
+
+async def test_attempts_and_delays_survive_restarts(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Office())
+    SCRIPT.bodies["a"] = refuse
+    await node.group.execute(Office.add("a"))
+    await until(lambda: tasks_of(node)[0].failures)
+    await node.group.snapshot()
+    await node.restart(Office())
+    await until(lambda: tasks_of(node)[0].phase is Phase.FAILED)
+    (task,) = tasks_of(node)
+    assert (len(SCRIPT.runs), task.error) == (3, "ConnectionError: refused")
+    assert task.due_ms - task.first_due_ms >= 3000
+
+
+async def test_cancelled_coroutine_stops_and_frees_its_queue(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Office())
+    await start_endless(node)
+    await node.group.execute_many([Office.add("next", queue="q"), Office.drop("k")])
+    await until(lambda: not tasks_of(node))
+    assert SCRIPT.labels == ["endless", "next"]
+
+
+async def test_task_can_neither_exit_nor_close_the_group(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Office())
+    SCRIPT.bodies.update(close=lambda run: run.group.close(), exit=sys.exit, chore=sys.exit)
+    await node.group.execute(Office.add_all(["close", "exit", "chore"]))
+    await until(lambda: [it.error[:10] for it in tasks_of(node)] == ["SystemExit"] * 2)
+    assert await node.group.query(Office.listed()) == []
+
+
+async def test_plain_function_has_its_own_thread_and_a_blocking_group(nodes: Nodes) -> None:
+    def body(run: Any) -> object:
+        run.group.execute(Office.done(threading.current_thread().name))
+        return Office.done(str(len(run.group.query(Office.listed()))))
+
+    (node,) = await nodes.form(Office())
+    SCRIPT.bodies["chore"] = body
+    await node.group.execute(Office.add("chore"))
+    await until(lambda: node.machine.finished == ["mosaik-task", "1"])
+
+
+@pytest.mark.slow
+async def test_new_task_waits_for_every_member(nodes: Nodes) -> None:
+    await nodes.form(Bare(), Bare(), Bare())
+    group = await nodes[0].restart(Ticking())
+    await (await nodes.by_role())[0].group.transfer_leadership(nodes[0].peer)
+    with pytest.raises(AdditionNotInForce, match="enqueues the task job"):
+        await group.execute(Office.add("a"))
+    assert not tasks_of(nodes[0])
+    for node in nodes[1:]:
+        await node.restart(Ticking())
+    await group.upgrade()
+    await group.execute(Office.add("a"))
+    await until(lambda: nodes[0].machine.finished == ["a", "tick"])
+
+
+class Extended(Office):
+    @command
+    def archive(self) -> None:
+        self.finished.append("archived")
+
+
+async def test_returned_command_waits_for_the_rollout_without_another_run(nodes: Nodes) -> None:
+    await nodes.form(Office(), Office(), Office())
+    group = await nodes[0].restart(Extended())
+    await (await nodes.by_role())[0].group.transfer_leadership(nodes[0].peer)
+    SCRIPT.bodies["a"] = lambda _: Extended.archive()
+    await group.execute(Office.add("a"))
+    await until(lambda: tasks_of(nodes[0])[0].error.startswith("AdditionNotInForce"))
+    for node in nodes[1:]:
+        await node.restart(Extended())
+    await until(lambda: nodes[0].machine.finished)
+    assert (SCRIPT.labels, tasks_of(nodes[0])) == (["a"], [])
+
+
+@pytest.mark.slow
+async def test_group_is_quiescent_until_a_task_is_due(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    returns(Quiescence._is_worthwhile, True).plant(monkeypatch)  # as with several groups
+    leader, *_ = await form_three(nodes)
+    index = await leader.group.execute(Office.add("a", after=8))
+    await until(lambda: leader.group._running._driver._quiescence.is_quiescent)
+    assert leader.group.applied == index
+    await until(lambda: leader.machine.finished)
