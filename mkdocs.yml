@@ -77,6 +77,7 @@ nav:
   - Write a machine:
       - how-to/write-a-state-machine.md
       - how-to/join-a-group.md
+      - how-to/run-tasks.md
       - how-to/upgrade-an-application.md
       - how-to/inspect-the-state.md
       - reference/types.md
