@@ -24,7 +24,7 @@ class Script:
 
     def call(self, run: TaskRun, label: str) -> Any:
         self.runs.append((label, run))
-        return self.bodies.get(label, lambda _: Office.done(label))(run)
+        return self.bodies[label](run) if label in self.bodies else Office.done(label)
 
 
 SCRIPT: Final = Script()
