@@ -147,10 +147,10 @@ def _unstorable(part: Any, cls: Any) -> str:
             "container, or the text, number or bytes that it can be made from, or call register_type()"
         )
     keys = get_args(part)[:1] if cls is Table else ()
-    if any(not variables_of(each) and not has_places(each) for each in keys):
+    if any(not variables_of(each) and not has_places(each, in_table=True) for each in keys):
         return (
-            "the keys of a Table must be text, bytes, numbers, UUIDs, dates, members of one enum, "
-            "or tuples of them; for a time, use its timestamp"
+            "the keys of a Table must be text, bytes, numbers, decimals, UUIDs, dates, datetimes, "
+            "members of one enum, or tuples of them"
         )
     if is_keyed and get_args(part):
         key = shape_of(each) if isinstance(each := class_in(get_args(part)[0]), type) else None

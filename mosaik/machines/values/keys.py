@@ -3,12 +3,17 @@
 `1`, `1.0` and `True` are one key, as in a dict. Keys that Python cannot compare are ordered by their kind.
 The bytes name no class, and are part of the log format. Records are unsupported, because their equality is
 code, and their fields may change with a release.
+
+Only a `Table` takes a `datetime` or a `Decimal`. mosaik 0.10 keeps a dict or set of those in one row, and
+sorts such a set in another way, so `place_of` must go on refusing them.
 """
 
 import struct
-from datetime import date
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
 from enum import Enum
-from math import floor, isinf, isnan
+from math import floor, inf, isinf, isnan, nextafter
+from operator import is_
 from typing import Any, Final, Literal, get_args
 from uuid import UUID
 
@@ -17,13 +22,16 @@ from mosaik.primitives.ids import Digest, PeerId
 
 #: Ends a text, a whole number or a tuple. It sorts before every kind.
 END: Final = b"\x00"
-_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, TUPLE, _UUID, _DATE, MEMBER = (
-    bytes([kind]) for kind in range(0xF0, 0xFA)
+_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, TUPLE, _UUID, _DATE, MEMBER, _NAIVE, _AWARE = (
+    bytes([kind]) for kind in range(0xF0, 0xFC)
 )
 #: Sorts after every kind, and after every byte of UTF-8.
 AFTER: Final = b"\xfe"
 _ESCAPED: Final = b"\x00\xff"
 _SIMPLE: Final = (type(None), bool, int, float, str, bytes, UUID, date, Digest, PeerId)
+_TABLE_ONLY: Final = (datetime, Decimal)
+#: The most digits of a `Decimal` on each side of its point. `1E+999999` is short, but its place is not.
+_MAX_DIGITS: Final = 2000
 
 
 class UnsupportedKey(TypeError):
@@ -44,6 +52,64 @@ def place_of(key: Any) -> bytes:
     if isinstance(key, float) and not isnan(key):
         return _real(key)
     return _other(key)
+
+
+def table_place_of(key: Any) -> bytes:
+    """Do `place_of` for the key of a `Table`."""
+    parts: Any = key
+    if isinstance(key, tuple):
+        return TUPLE + b"".join(map(table_place_of, parts)) + END
+    if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
+        return place_of(key)
+    return _moment(key) if isinstance(key, datetime) else _decimal(key)
+
+
+def stored_key(key: Any, place: bytes) -> Any:
+    """Return a key with a fixed offset in place of each time zone.
+
+    New rules for a zone would move a time away from its place. Python also takes both occurrences of a
+    repeated hour for equal within their zone, and neither for equal to a time in another.
+    """
+    parts: Any = key
+    if _AWARE not in place or isinstance(key, Enum):
+        return key
+    if isinstance(key, datetime) and (offset := key.utcoffset()) is not None:
+        return key if type(key.tzinfo) is timezone else key.replace(tzinfo=timezone(offset), fold=0)
+    if isinstance(key, tuple):
+        fixed = tuple(stored_key(each, place) for each in parts)
+        return parts if all(map(is_, fixed, parts)) else fixed
+    return key
+
+
+def _moment(moment: datetime) -> bytes:
+    offset = moment.utcoffset()
+    seconds = moment.hour * 3600 + moment.minute * 60 + moment.second
+    elapsed = timedelta(moment.toordinal(), seconds, moment.microsecond) - (offset or timedelta())
+    return (_NAIVE if offset is None else _AWARE) + (elapsed // timedelta.resolution).to_bytes(8)
+
+
+def _decimal(number: Decimal) -> bytes:
+    """Place a decimal among the other numbers: after the float below it, and there by its digits."""
+    exponent = number.as_tuple().exponent
+    if not isinstance(exponent, int):
+        return place_of(float("nan" if number.is_nan() else number))
+    if max(-exponent, number.adjusted() + 1) > _MAX_DIGITS:
+        raise UnsupportedKey(
+            f"a Decimal with more than {_MAX_DIGITS} digits before or after its point cannot be a "
+            "key; round it, or limit its size"
+        )
+    # With integers, the precision and the traps of the caller's decimal context do not matter.
+    numerator, denominator = number.as_integer_ratio()
+    whole, rest = divmod(numerator, denominator)
+    if not rest:
+        return place_of(whole)
+    nearest = float(number)
+    if (exact := Decimal.from_float(nearest)) == number:  # noqa: FURB164 - `Decimal()` may trap
+        return _real(nearest)
+    below = nearest if exact < number else nextafter(nearest, -inf)
+    start = _real(below) if below > whole else _whole(whole) + b"\x01" + bytes(8)
+    digits = str(rest * 10**-exponent // denominator).zfill(-exponent).rstrip("0")
+    return start + b"\xff" + digits.encode() + END
 
 
 def _whole(number: int) -> bytes:
@@ -78,12 +144,13 @@ def _other(key: Any) -> bytes:
     what = "NaN" if isinstance(key, float) else f"a {type(key).__name__}"
     raise UnsupportedKey(
         f"{what} cannot be a key here. Use text, bytes, a number, a UUID, a date, an enum or a "
-        "tuple of them. A dict or set takes other keys if its annotation names their class, or Any"
+        "tuple of them. A Table also takes a datetime or a Decimal. A dict or set takes other keys "
+        "if its annotation names their class, or Any"
     )
 
 
-def has_places(of: Any, depth: int = 0) -> bool:
-    """Return True if `place_of` tells all keys of a declared type apart."""
+def has_places(of: Any, depth: int = 0, *, in_table: bool = False) -> bool:
+    """Return True if `place_of`, or `table_place_of`, tells all keys of a declared type apart."""
     enums: set[type] = set()
     members = [*map(bare_type, union_members(bare_type(of)))]
     for member in members:
@@ -93,16 +160,18 @@ def has_places(of: Any, depth: int = 0) -> bool:
         elif isinstance(cls, type) and issubclass(cls, Enum):
             enums.add(cls)
         elif cls is tuple and arguments and depth < 8:  # An alias can be recursive.
-            if not all(it is ... or has_places(it, depth + 1) for it in arguments):
+            if not all(
+                it is ... or has_places(it, depth + 1, in_table=in_table) for it in arguments
+            ):
                 return False
-        elif member is not None and cls not in _SIMPLE:
+        elif member is not None and cls not in _SIMPLE + (_TABLE_ONLY if in_table else ()):
             return False
     return len(enums) < 2
 
 
 def require_same_key(stored: object, key: object) -> None:
     """Refuse a key that has the place of another, which only members of two enums can."""
-    if stored != key:
+    if stored != key and stored != stored_key(key, table_place_of(key)):
         raise UnsupportedKey(
             f"{key!r:.100} and {stored!r:.100} cannot be told apart as keys; use members of one enum"
         )

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from datetime import date, datetime
 from itertools import islice
 from reprlib import recursive_repr
 from typing import Any, TypeVar
 
 from sortedcontainers import SortedDict
 
-from mosaik.machines.values.keys import AFTER, END, TUPLE, place_of, require_same_key
+from mosaik.machines.values.keys import (
+    AFTER,
+    END,
+    TUPLE,
+    require_same_key,
+    stored_key,
+    table_place_of,
+)
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -20,8 +28,11 @@ class Table(MutableMapping[K, V]):
 
     As an attribute of a `Machine`, it needs no default: `orders: Table[tuple[str, int], Order]`.
 
-    Keys are text, bytes, numbers, UUIDs, dates, enums, or tuples of them. Any other key raises
-    `TypeError`. A loop may add and remove keys: it continues after the last key that it saw.
+    Keys are text, bytes, numbers, decimals, UUIDs, dates, datetimes, enums, or tuples of them. Any other
+    key raises `TypeError`. A loop may add and remove keys: it continues after the last key that it saw.
+
+    Aware datetimes are sorted by their instant, after all naive ones. As keys, they keep their offset from
+    UTC, but not their zone.
 
     Args:
         items: A mapping, or pairs of a key and a value.
@@ -39,6 +50,7 @@ class Table(MutableMapping[K, V]):
         start: K | tuple[Any, ...] | None = None,
         stop: K | tuple[Any, ...] | None = None,
         prefix: str | bytes | tuple[Any, ...] | None = None,
+        after: K | None = None,
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[K, V]]:
@@ -48,6 +60,8 @@ class Table(MutableMapping[K, V]):
             start: The lowest key. A tuple may be shorter than the keys.
             stop: The key before which the range ends.
             prefix: The first characters or bytes of the keys, or a tuple of their first items.
+            after: The last key of the previous page, which need not exist any more. The range continues
+                with the next higher key or, with `reverse`, the next lower one.
             reverse: Whether to begin with the highest key. The range stays the same.
             limit: The most pairs to return.
 
@@ -60,12 +74,16 @@ class Table(MutableMapping[K, V]):
         low = b"" if start is None else self._bound("start", start)
         high = AFTER if stop is None else self._bound("stop", stop)
         if prefix is not None:
-            first, after = _span(prefix, self._bound("prefix", prefix))
-            low, high = max(low, first), min(high, after)
+            first, end = _span(prefix, self._bound("prefix", prefix))
+            low, high = max(low, first), min(high, end)
+        if after is not None and reverse:
+            high = min(high, self._bound("after", after))
+        elif after is not None:
+            low = max(low, self._bound("after", after) + END)
         return islice(self._between(low, high, reverse), limit)
 
     def _bound(self, name: str, key: object) -> bytes:
-        place = place_of(key)
+        place = table_place_of(key)
         if self:
             kinds = {self._end(side).startswith(TUPLE) for side in (0, -1)}
             if place.startswith(TUPLE) not in kinds:
@@ -73,7 +91,18 @@ class Table(MutableMapping[K, V]):
                     f"{name} must be a tuple exactly if the keys are tuples, but is {key!r:.100}. "
                     "A tuple of one item is written as (item,)"
                 )
+            if times := _kinds_of_times(key):
+                self._require_comparable(name, times)
         return place
+
+    def _require_comparable(self, name: str, times: dict[int, str]) -> None:
+        """Refuse a bound that Python could not compare either. It would select all keys or none."""
+        first, last = (_kinds_of_times(next(keys)) for keys in (iter(self), reversed(self)))
+        for position, kind in times.items():
+            if kind not in (first.get(position, kind), last.get(position, kind)):
+                raise TypeError(
+                    f"{name} has {kind} where the keys have {first[position]}; convert it to that"
+                )
 
     def _end(self, side: int) -> bytes:
         return self._pairs.peekitem(side)[0]
@@ -84,21 +113,21 @@ class Table(MutableMapping[K, V]):
             low, high = (low, place) if reverse else (place + END, high)
 
     def __getitem__(self, key: K) -> V:
-        if (pair := self._pairs.get(place_of(key))) is None:
+        if (pair := self._pairs.get(table_place_of(key))) is None:
             raise KeyError(key)
         require_same_key(pair[0], key)
         return pair[1]
 
     def __setitem__(self, key: K, value: V) -> None:
-        place = place_of(key)
-        stored, _ = self._pairs.get(place, (key, value))
+        place = table_place_of(key)
+        stored, _ = self._pairs.get(place, (stored_key(key, place), value))
         require_same_key(stored, key)
         self._pairs[place] = stored, value
 
     def __delitem__(self, key: K) -> None:
         if key not in self:
             raise KeyError(key)
-        del self._pairs[place_of(key)]
+        del self._pairs[table_place_of(key)]
 
     def __len__(self) -> int:
         return len(self._pairs)
@@ -125,6 +154,19 @@ class Table(MutableMapping[K, V]):
     @recursive_repr()
     def __repr__(self) -> str:
         return f"Table({dict(self.range())!r})"
+
+
+def _kinds_of_times(key: Any) -> dict[int, str]:
+    """Describe the dates and datetimes in a key, by their position."""
+    kinds: dict[int, str] = {}
+    for position, part in enumerate(key if issubclass(key.__class__, tuple) else (key,)):
+        if isinstance(part, datetime):
+            kinds[position] = (
+                "a naive datetime" if part.utcoffset() is None else "an aware datetime"
+            )
+        elif isinstance(part, date):
+            kinds[position] = "a date"
+    return kinds
 
 
 def _span(prefix: object, place: bytes) -> tuple[bytes, bytes]:

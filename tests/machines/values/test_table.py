@@ -1,17 +1,22 @@
 """`Table` and the order of keys, against `sorted`."""
 
-from datetime import date, datetime
+# ruff: noqa: DTZ901 - naive times are keys too
+
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
 from enum import Enum
+from fractions import Fraction
 from itertools import product
 from math import inf, nan
 from typing import Any, Final, cast
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
 
 from mosaik import Machine, Table
 from mosaik.errors import ConfigError
-from mosaik.machines.values.keys import place_of
+from mosaik.machines.values.keys import place_of, table_place_of
 from tests.machines.machine.evaluation.replicas import Replicas
 from tests.machines.values.everyday import Plan
 
@@ -22,6 +27,12 @@ KEYS: Final[dict[str, list[Any]]] = {
     "numbers": [-inf, -(2**70), -256, -255, -1.5, -1.25, -1, -1e-300, 0, 0.25, 0.5, 255, 256, inf],
     "tuples": [(), ("a",), *product(TEXTS[2:5], (-1, 0, 300)), ("b", 1, b"")],
     "dates": [date.min, date(2020, 1, 2), date.max],
+    "naive": [datetime.min, datetime.min + timedelta.resolution, datetime.max],
+    "aware": [
+        each.replace(tzinfo=timezone(timedelta(hours=hours)))
+        for each, hours in product((datetime.min, datetime.max), (-23, 0, 23))
+    ],
+    "decimals": [*map(Decimal, ("-Inf", "-1.1", "-1", "0.09", "0.1", "0.50", "2", "1E+3"))],
     "UUIDs": [UUID(int=1), UUID(int=256)],
 }
 
@@ -43,6 +54,10 @@ def test_range_selects_what_comparisons_select(kind: str) -> None:
             bounds: Any = {"start": start, "stop": stop, "prefix": prefix}
             assert list(table.range(**bounds)) == expected
             assert list(table.range(**bounds, reverse=True, limit=2)) == expected[::-1][:2]
+            after = keys[len(keys) // 2]
+            assert [*table.range(**bounds, after=after)] == [it for it in expected if it[0] > after]
+            earlier = [it for it in reversed(expected) if it[0] < after]
+            assert [*table.range(**bounds, after=after, reverse=True)] == earlier
 
     check(table := Table(dict.fromkeys(reversed(keys), 0)))
     Replicas(a=(Table, table)).read(lambda it: check(it.a))
@@ -68,8 +83,47 @@ def test_mistaken_key_or_bound_raises_with_a_remedy() -> None:
     table[one.A] = 0
     with pytest.raises(TypeError, match="members of one enum"):
         table[other.A] = 0
-    with pytest.raises(ConfigError, match="use its timestamp"):
-        Replicas(a=(Table[datetime, int], {}))
+    with pytest.raises(ConfigError, match="the keys of a Table must be"):
+        Replicas(a=(Table[timedelta, int], {}))
+    for text in "NaN", "sNaN", "1E+999999", "1E-999999":
+        with pytest.raises(TypeError, match="cannot be a key"):
+            table[Decimal(text)] = 0
+    for bound in datetime.min, date.min:
+        with pytest.raises(TypeError, match="where the keys have an aware datetime"):
+            Table({("ann", datetime.now(UTC)): 0}).range(start=("ann", bound))
+
+
+def test_decimal_is_sorted_exactly_among_the_other_numbers() -> None:
+    tails = (
+        "",
+        ".0",
+        ".1",
+        ".10",
+        ".5",
+        ".5" + "0" * 30 + "1",
+        "." + "9" * 40,
+        "." + "0" * 400 + "1",
+    )
+    texts = [*map("".join, product("+-", ("0", "1", str(2**53 + 1), "9" * 400), tails))]
+    numbers = [*map(Decimal, texts), *(float(it) for it in texts if "9" * 400 not in it), 2**53 + 1]
+    keys = [*product(numbers, ("", "z"))]
+    table = Table((key, 0) for key in keys)
+    expected = sorted({(Fraction(number), text) for number, text in keys})
+    assert [(Fraction(number), text) for number, text in table] == expected
+    assert all(len([*table.range(prefix=(number,))]) == 2 for number in numbers)
+
+
+def test_both_occurrences_of_a_repeated_hour_are_keys() -> None:
+    first = datetime(2025, 10, 26, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    times = first, first.replace(fold=1)
+
+    def check(table: Table[Any, int]) -> None:
+        assert [table.copy()[each] for each in times] == [0, 1]
+        assert [table[each.astimezone(UTC)] for each in times] == [0, 1]
+        assert [each.isoformat() for each in table] == [each.isoformat() for each in times]
+
+    check(table := Table((each, each.fold) for each in times))
+    Replicas(a=(Table[datetime, int], table)).read(lambda it: check(it.a))
 
 
 def test_key_keeps_the_bytes_under_which_stored_rows_are_found() -> None:
@@ -77,4 +131,9 @@ def test_key_keeps_the_bytes_under_which_stored_rows_are_found() -> None:
     assert place_of(key).hex() == (
         "f6f0f27ffffe014008000000000000f28002012c00f400ff00f5c3a900f70000"
         "0000000000000000000000000001f80b4092f9f5667265650000"
+    )
+    assert table_place_of(key) == place_of(key)
+    later = Decimal("-1.1"), datetime.max, datetime(2020, 1, 2, tzinfo=UTC)
+    assert table_place_of(later).hex() == (
+        "f6f27ffffe01400e666666666666ff3900fa0461041fe9767ffffb00e25b2ffcd4c00000"
     )

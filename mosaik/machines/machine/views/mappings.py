@@ -23,7 +23,7 @@ from mosaik.machines.machine.views.view import (
     real,
     reflected,
 )
-from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
+from mosaik.machines.values.keys import MEMBER, place_of, require_same_key, table_place_of
 from mosaik.machines.values.table import Table
 
 _MISSING: Final[Any] = object()
@@ -149,6 +149,7 @@ class TableView(_MappingView, Table[Any, Any]):
 
     __slots__ = ("_elements",)
     stands_for = Table
+    _place_of = staticmethod(table_place_of)
     __init__: Any = object.__init__  # not that of `Table`
 
     def _end(self, side: int) -> bytes:

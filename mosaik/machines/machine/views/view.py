@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Final
 
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.protocol.calls import text_of
-from mosaik.machines.values.keys import MEMBER, place_of, require_same_key
+from mosaik.machines.values.keys import MEMBER, place_of, require_same_key, stored_key
 
 #: How code in C complains of a view. `json` names its `__class__`, and others its type.
 _COMPLAINT: Final = re.compile(
@@ -101,6 +101,7 @@ class ContainerView:
     __slots__ = ()
     stands_for: ClassVar[Any]
     is_indexed: ClassVar[bool] = False
+    _place_of = staticmethod(place_of)
     _elements: Elements
 
     def __new__(cls, *arguments: Any, **named: Any) -> Any:
@@ -142,7 +143,7 @@ class ContainerView:
 
     def _find(self, key: Any) -> Any:
         """Return the place of a key's row, or None."""
-        elements, place = self._elements, place_of(key)
+        elements, place = self._elements, self._place_of(key)
         elements.access.check()
         if (row := elements.rows.get(place)) is None:
             return None
@@ -152,8 +153,9 @@ class ContainerView:
 
     def _add(self, key: Any, value: Any) -> None:
         """Add the row of a new key."""
-        elements = self._elements
-        elements.put(place_of(key), elements.access.encode(key, f"{elements.where}[key]"), value)
+        elements, place = self._elements, self._place_of(key)
+        cell = elements.access.encode(stored_key(key, place), f"{elements.where}[key]")
+        elements.put(place, cell, value)
 
 
 def elements_of(view: ContainerView) -> Elements:
