@@ -78,6 +78,7 @@ nav:
       - how-to/write-a-state-machine.md
       - how-to/join-a-group.md
       - how-to/run-tasks.md
+      - how-to/index-records.md
       - how-to/upgrade-an-application.md
       - how-to/inspect-the-state.md
       - reference/types.md

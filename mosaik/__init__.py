@@ -24,6 +24,7 @@ from mosaik.errors import (
     BatchRejected,
     CommandFailed,
     ConfigError,
+    DuplicateKey,
     GroupMismatch,
     GroupTerminated,
     IdempotencyConflict,
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
         GroupKey,
         SnapshotPolicy,
     )
-    from mosaik.machines import Local, Machine, Table, TaskRun, command, query, task
+    from mosaik.machines import IndexOf, Local, Machine, Table, TaskRun, command, query, task
     from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
     from mosaik.primitives.encoding.records import Retired, Since
@@ -70,6 +71,7 @@ __all__ = [
     "Consistency",
     "Cursor",
     "Digest",
+    "DuplicateKey",
     "EncryptionKey",
     "Group",
     "GroupKey",
@@ -77,6 +79,7 @@ __all__ = [
     "GroupMismatch",
     "GroupTerminated",
     "Index",
+    "IndexOf",
     "IndexRange",
     "Local",
     "Machine",
@@ -123,6 +126,7 @@ _HOMES = {
     "GroupKey": _GROUPS,
     "Credential": _GROUPS,
     "Index": _CURSOR,
+    "IndexOf": _MACHINES,
     "IndexRange": _CURSOR,
     "Local": _MACHINES,
     "Machine": _MACHINES,

@@ -44,6 +44,7 @@ MosaikError
 │   ├── ClusterLost               a volatile majority lost its log, or the store was rolled back
 │   └── GroupTerminated           the group has stopped on this node
 ├── Rejected                      the state machine refused a command or query; the group continues
+│   ├── DuplicateKey              two records would have the same key in a unique index
 │   ├── IdempotencyConflict       the idempotency key was used for a different command
 │   ├── PermissionDenied          the caller's credential is insufficient, expired or revoked
 │   └── OutOfRange                a collection has no such index, or nothing to pop
@@ -98,6 +99,7 @@ __all__ = [
     "ProtocolViolation",
     "QueryOffline",
     "Rejected",
+    "DuplicateKey",
     "ResultUnavailable",
     "SnapshotUnavailable",
     "StorageClosed",
@@ -509,6 +511,24 @@ class Rejected(MosaikError):
     attributes. A client in another process must have imported the subclass; otherwise it receives the
     nearest base class that it knows.
     """
+
+
+class DuplicateKey(Rejected):
+    """Two records would have the same key in a unique `IndexOf`. The command had no effect.
+
+    Attributes:
+        index: The name of the index's attribute.
+        value: The field's value that both records have, or a tuple if the index has several fields.
+        keys: The key of the record that the index has, and that of the other record.
+    """
+
+    def __init__(
+        self, message: str, *, index: str = "", value: Any = None, keys: tuple[Any, ...] = ()
+    ) -> None:
+        super().__init__(message)
+        self.index = index
+        self.value = value
+        self.keys = keys
 
 
 class IdempotencyConflict(Rejected):

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from mosaik.machines.machine.base import Machine
     from mosaik.machines.machine.declarations.local import Local
     from mosaik.machines.machine.declarations.methods import command, query
+    from mosaik.machines.machine.indexes.declaration import IndexOf
     from mosaik.machines.machine.tasks.declaration import Task, TaskRequest, task
     from mosaik.machines.machine.tasks.run import TaskRun
 
@@ -35,6 +36,7 @@ __all__ = [
     "Command",
     "Counter",
     "Event",
+    "IndexOf",
     "KeyValue",
     "Local",
     "LogId",
@@ -59,6 +61,7 @@ __all__ = [
 _METHODS = "mosaik.machines.machine.declarations.methods"
 _TASKS = "mosaik.machines.machine.tasks.declaration"
 _HOMES = {
+    "IndexOf": "mosaik.machines.machine.indexes.declaration",
     "KeyValue": "mosaik.machines.key_value",
     "Local": "mosaik.machines.machine.declarations.local",
     "Machine": "mosaik.machines.machine.base",

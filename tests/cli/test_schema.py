@@ -35,7 +35,7 @@ from enum import StrEnum
 from typing import Annotated
 from uuid import UUID, uuid4
 from pydantic import BaseModel, SecretStr
-from mosaik import Machine, Retired, Since, command, query
+from mosaik import IndexOf, Machine, Retired, Since, Table, command, query
 
 class Kind(StrEnum):
     PLAIN = "plain"
@@ -70,6 +70,10 @@ NO_FAX = {'    fax: str = ""\n': ""}
 EDITS: dict[str, tuple[dict[str, str], str]] = {
     "nothing": ({}, "no changes"),
     "command": (REFUND, "addition    command Shop.refund"),
+    "index": (
+        {"= {}": '= {}\n    by: Annotated[Table[str, str], IndexOf("orders", "fax", unique=True)]'},
+        "addition    index Shop.by (ends the way back)",
+    ),
     "argument": ({"= 1)": "= 1, rush: bool = False)"}, "addition    argument Shop.put(rush)"),
     "request": (
         {"name: str": "name: str\n    n: int = 0"},

@@ -179,7 +179,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     def __getstate__(self) -> dict[str, Any]:
         """Return the settings, the attributes, and under one further name the timers and events."""
         runner = self._mosaik_runner
-        state = {name: runner.export(name) for name in self.__definition.state.attributes}
+        attributes = self.__definition.state.attributes
+        state = {name: runner.export(name) for name, it in attributes.items() if it.index is None}
         entries = attributes_of(self)
         settings = {name: it for name, it in entries.items() if it is not self.__definition}
         if names := self.__definition.local:

@@ -14,7 +14,7 @@ from datetime import datetime
 from enum import Enum
 from typing import Annotated
 from uuid import UUID, uuid4
-from mosaik import Machine, Retired, Since, command, query
+from mosaik import IndexOf, Machine, Retired, Since, Table, command, query
 
 class Plan(Enum):
     FREE = (0, 1)

@@ -259,6 +259,7 @@ class Definition:
         types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
         parts = [kinds_within(of, name) for name, of in state.items()]
         parts += [key_bases(of, name) for name, of in state.items()]
+        parts += [[(name, it.text)] for name, it in self.state.indexes.items() if name in state]
         kinds: dict[str, set[str]] = {}
         for path, kind in chain(*parts, *map(numbers_within, types)):
             kinds.setdefault(path, set()).add(kind)

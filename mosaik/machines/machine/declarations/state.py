@@ -22,6 +22,7 @@ from mosaik.machines.machine.declarations.row_schema import (
     recorded_schema,
 )
 from mosaik.machines.machine.declarations.running import is_running
+from mosaik.machines.machine.indexes.declaration import declare_indexes, index_in
 from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
 from mosaik.machines.values.copying import copy_value
 from mosaik.machines.values.keys import has_places
@@ -80,6 +81,7 @@ class Attribute:
     def __init__(self, where: str, of: Any, default: Any) -> None:
         self.where: Final = where
         self.of: Final = of
+        self.index: Final = index_in(where, of, default)
         self._stored_as: Final[Any] = Table if class_in(of) is Table else stable_set_type(of)
         classes = map(_class_with_rows, union_members(bare_type(of)))
         self._split: Final = tuple(each for each in classes if each is not None)
@@ -133,6 +135,7 @@ class DeclaredState:
     def __init__(self, attributes: Mapping[str, Attribute]) -> None:
         # Sorted, so that the order of definition does not affect snapshots and digests.
         self.attributes: Final = dict(sorted(attributes.items()))
+        self.indexes: Final = declare_indexes(self.attributes)
         # Every attribute has an entry, because an earlier default may have had a factory.
         defaults = {name: each.default for name, each in self.attributes.items()}
         dicts = {name for name, each in defaults.items() if isinstance(each, dict)}

@@ -31,6 +31,15 @@ class InnerCall:
         self._transaction.access.savepoint = self._savepoint
 
     def __exit__(self, _cls: object, error: BaseException | None, _traceback: object) -> None:
+        if error is None:
+            try:
+                self._transaction.update_indexes(is_final=False)
+            except Exception as refusal:
+                self._end(refusal)
+                raise
+        self._end(error)
+
+    def _end(self, error: BaseException | None) -> None:
         access = self._transaction.access
         access.savepoint = self._enclosing
         if error is None:

@@ -20,7 +20,7 @@ calls. They are converted to rows whenever rows are needed.
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
@@ -72,6 +72,10 @@ from mosaik.machines.machine.evaluation.retirement import (
 )
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace, assigned_form
+from mosaik.machines.machine.indexes.entries import scan
+from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete
+from mosaik.machines.machine.indexes.recorded import indexes_in_force
+from mosaik.machines.machine.indexes.view import write_refusal
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
@@ -82,6 +86,7 @@ from mosaik.machines.protocol.calls import describe_error, preview, text_of
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.protocol.events import EventHistory
 from mosaik.machines.values.copying import copy_value, detach
+from mosaik.machines.values.read_only import read_only_copy
 from mosaik.machines.values.result_codec import ResultCodec
 from mosaik.primitives.encoding.records import retired_of
 from mosaik.primitives.machine_record import MachineRecord, revision_of
@@ -219,6 +224,9 @@ class Runner:
         if self.query_context is not None:
             where = self.definition.state.attributes[name].where
             return self.outside.read(where, partial(self._peek, name))
+        if (index := self.definition.state.indexes.get(name)) is not None:
+            table = scan(index, self.get(index.source))
+            return read_only_copy(table, partial(write_refusal, index.where))
         if name not in self._plain:
             self.set(name, self._peek(name))
         return self._plain[name]
@@ -245,6 +253,8 @@ class Runner:
         attribute = self.definition.state.attributes[name]
         if self.query_context is not None:
             raise self.outside.write_refusal(attribute.where, "assign")
+        if attribute.index is not None:
+            raise write_refusal(attribute.where)
         self._plain[name] = assigned_form(attribute, value)
 
     def calling(self, where: str, arguments: Iterable[Any]) -> AbstractContextManager[None]:
@@ -282,7 +292,17 @@ class Runner:
 
     def _open(self, rows: Rows, check: Callable[[], None], *, is_query: bool) -> Transaction:
         workspace = self._workspace  # Another thread may replace it.
-        return Transaction(workspace, Access(rows, workspace.codec, check, is_query))
+        transaction = Transaction(workspace, Access(rows, workspace.codec, check, is_query))
+        self._keep_indexes(transaction)
+        return transaction
+
+    def _keep_indexes(self, transaction: Transaction) -> None:
+        if not (indexes := self.definition.state.indexes):
+            return
+        if self.query_context is not None:
+            transaction.keep_indexes(IndexScope(indexes, self.record.version))
+        else:  # Without a group, no `prepare` builds them.
+            transaction.keep_indexes(IndexScope(indexes, self._machine.version, indexes, indexes))
 
     def _begin(
         self, draft: Draft, context: ApplyContext, budget: Budget, workspace: Workspace
@@ -290,6 +310,7 @@ class Runner:
         self.settings.begin()
         access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
         transaction = Transaction(workspace, access)
+        self._keep_indexes(transaction)
         transaction.context = context
         transaction.revision = draft.event_revision
         self.current.transaction = transaction
@@ -382,6 +403,7 @@ class Runner:
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(refusal))
         try:
             result = handler.run(self._machine, command)
+            transaction.update_indexes(is_final=True)
         except Rejected as rejection:
             transaction.access.require_sound_verdict(rejection)
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(detach(rejection)))
@@ -495,6 +517,7 @@ class Runner:
             hook: Callable[[], None], in_force: int, mark: Change, workspace: Workspace
         ) -> None:
             transaction = self._begin(draft, context._replace(version=in_force), budget, workspace)
+            transaction.keep_indexes(IndexScope(state.indexes, in_force, may_build=indexed))
             try:
                 budget.check()
                 hook()
@@ -510,6 +533,7 @@ class Runner:
         state, reached = self.definition.state, draft.rows.value(MIGRATED, 1)
         new_workspace = partial(Workspace, state, defaults=self._defaults)
         version, is_pinned = record.version, revision_of(record) is not None
+        indexed = indexes_in_force(state.indexes, record, has_peers=self.is_replica)
 
         def clean(workspace: Workspace, each: int) -> None:
             # The code of an earlier version may lack the new names and fields.
@@ -538,6 +562,12 @@ class Runner:
         if version == self._machine.version:  # An earlier version may lack the attribute.
             access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
             add(Transaction(workspace, access).kept_defaults())
+        add(drop_obsolete(state.indexes, draft.rows, version))
+        builder = Transaction(workspace, Access(draft.rows, workspace.codec, budget.check, False))
+        builder.keep_indexes(IndexScope(state.indexes, version, indexed, indexed))
+        with closing(builder):
+            built = builder.changes()
+        add(built)
         return split_effects(effects, budget)
 
     def _prepare_tasks(self, draft: Draft, record: MachineRecord, now_ms: int) -> list[Change]:
@@ -558,7 +588,7 @@ class Runner:
         # `migrate` may have moved objects from a retired attribute to another one. Empty the retired
         # attribute, or the rule that no mutable object is in two rows would fail the migration.
         for name, attribute in self.definition.state.attributes.items():
-            if retired_of(attribute.of) == version:
+            if retired_of(attribute.of) == version and attribute.index is None:
                 self.set(name, attribute.initial())
 
     def stage(self, part: bytes) -> None:

@@ -34,6 +34,8 @@ from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.schedule import TimerChanges
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
+from mosaik.machines.machine.indexes.keeper import IndexKeeper, IndexScope
+from mosaik.machines.machine.indexes.view import write_refusal
 from mosaik.machines.machine.rows.collection import Cell, Collection
 from mosaik.machines.machine.rows.store import (
     DEFINE,
@@ -193,6 +195,7 @@ class Transaction:
 
     __slots__ = (
         "_copied",
+        "_indexes",
         "_loaded",
         "_opened",
         "_values",
@@ -220,12 +223,23 @@ class Transaction:
         self._opened: list[Elements] = []
         #: A container that its assignment replaced by a sorted copy, and what it held then.
         self._copied: dict[str, tuple[Any, Any]] = {}
+        self._indexes: IndexKeeper | None = None
+
+    def keep_indexes(self, scope: IndexScope) -> None:
+        """Maintain the indexes, which are otherwise read as plain tables. Call it first."""
+        self._indexes = IndexKeeper(scope, self.access, self.get, self._values)
+
+    def update_indexes(self, *, is_final: bool) -> None:
+        """Call it when a command has returned. Raise `DuplicateKey` if that must be rejected."""
+        if self._indexes is not None:
+            self._indexes.update(is_final=is_final)
 
     def get(self, name: str) -> Any:
         if name in self._values:
             self.access.check()
         elif self.access.savepoint is None:
-            self._values[name] = self._load(name, self._workspace.attributes[name])
+            value = self._load(name, self._workspace.attributes[name])
+            self._values[name] = self._indexes.adopt(name, value) if self._indexes else value
         else:
             self._load_for_good(name)
         if (savepoint := self.access.savepoint) is not None:
@@ -244,6 +258,8 @@ class Transaction:
         attribute = self._workspace.attributes[name]
         if self.access.is_query:
             raise changed_by_query(f"assigned {attribute.where}")
+        if attribute.index is not None:
+            raise write_refusal(attribute.where)
         if (savepoint := self.access.savepoint) is not None:
             savepoint.steps.append(self._reversal_of_set(name))
         if name in self._loaded and value is not self._values[name]:
@@ -319,7 +335,7 @@ class Transaction:
         self._require_no_lost_write()
         access = self.access
         moves: dict[str, str] = {}
-        changes: list[Change] = []
+        changes: list[Change] = self._indexes.finish() if self._indexes else []
         for name, value in self._values.items():
             attribute = self._workspace.attributes[name]
             is_loaded = isinstance(value, ContainerView) or name in self._loaded
@@ -437,6 +453,9 @@ class Transaction:
     def close(self) -> None:
         """Leave the rows as they were found."""
         self.access.close()
+        if self._indexes is not None:
+            self._indexes.close()
+            self._indexes = None
         for elements in self._opened:
             elements.close()
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value, read_defaults
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
+from mosaik.machines.machine.indexes.recorded import changed_indexes
 from mosaik.machines.values.forms import find_obstacle
 from mosaik.primitives.encoding.records import RecordField
 from mosaik.primitives.machine_record import (
@@ -45,10 +46,12 @@ class StateComparison:
         self._classes = state.classes_for(None, drops=1)
         #: The version that a mark would name.
         self._next = record.version + 1
+        self._indexes = changed_indexes(state.attributes, record)
 
     def changes(self) -> Iterator[SchemaChange]:
         """Yield all differences."""
         yield from self._losses()
+        yield from self._indexes.values()
         yield from self._changed_types()
         yield from self._changed_forms()
         yield from self._additions()
@@ -104,6 +107,8 @@ class StateComparison:
             after = types.get(path, before)
             if after == before or path.startswith((ROW_SCHEMA, "%")):
                 continue
+            if path.partition("[")[0] in self._indexes:
+                continue
             old, new = set(before.split(" | ")), set(after.split(" | "))
             change = f"was changed from {before} to {after}".replace("NoneType", "None")
             if path.startswith(ENUM_NUMBER):
@@ -138,7 +143,8 @@ class StateComparison:
     def _additions(self) -> Iterator[SchemaChange]:
         ours, theirs = self._ours, self._theirs
         for name in sorted(ours.attributes - theirs.attributes):
-            yield addition(f"attribute {self._machine}.{name}")
+            noun = "index" if name in self._state.indexes else "attribute"
+            yield addition(f"{noun} {self._machine}.{name}")
         for cls, field in theirs.absent_fields():
             if field.name in ours.parts.get(cls, ()):
                 yield self._added_field(cls, field)

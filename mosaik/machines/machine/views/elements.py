@@ -59,6 +59,7 @@ class Elements:
 
     __slots__ = (
         "_before",
+        "_journal",
         "_objects",
         "_reversals",
         "_writes",
@@ -83,6 +84,23 @@ class Elements:
         self.resizes = self._writes = self._reversals = 0
         self._objects: dict[Any, Any] = {}
         self._before: dict[Any, Row | None] = {}
+        self._journal: list[tuple[Any, Row | None]] | None = None
+
+    def journal(self) -> list[tuple[Any, Row | None]]:
+        """Return a growing list of the places that were decoded or written, each with its row before.
+
+        Indexes follow it. After `clear`, it is another list.
+        """
+        if self._journal is None:
+            self._journal = [*self._before.items()]
+            for place in self._objects:
+                if place not in self._before:
+                    self._journal.append((place, self.rows.get(place)))
+        return self._journal
+
+    def decoded(self, place: Any) -> Any:
+        """Return the object that the command has for a row, or None."""
+        return self._objects.get(place)
 
     def row(self, place: Any) -> Row:
         self.access.check()
@@ -105,6 +123,8 @@ class Elements:
             value = self._objects.setdefault(
                 place, access.decode(cell, self.where, access.is_query)
             )
+            if self._journal is not None:
+                self._journal.append((place, self.rows.get(place)))
         if access.savepoint is not None:
             access.savepoint.watch(value)
         return value
@@ -143,6 +163,8 @@ class Elements:
         old = self.rows.delete(place) if row is None else self.rows.put(place, *row)
         if self.origin is not None:
             self._before.setdefault(place, old)
+        if self._journal is not None:
+            self._journal.append((place, old))
         if (savepoint := self.access.savepoint) is not None:
             value = self._objects.get(place)
             savepoint.steps.append(partial(self._reverse_write, place, old, value, self.resizes))
@@ -150,7 +172,9 @@ class Elements:
             self.resizes += 1
 
     def _reverse_write(self, place: Any, row: Row | None, value: Any, resizes: int) -> None:
-        self._store(place, row)
+        old = self._store(place, row)
+        if self._journal is not None:
+            self._journal.append((place, old))
         if value is None:
             self._objects.pop(place, None)
         else:
@@ -179,13 +203,16 @@ class Elements:
         self._objects.clear()
         self.rows = Collection(is_indexed=self.rows.is_indexed)
         self.origin = None
+        self._journal = None
 
     def _reversal_of_clear(self) -> Callable[[], None]:
         rows, origin, objects, resizes = self.rows, self.origin, self._objects.copy(), self.resizes
         written = {place: rows.get(place) for place in self._before}
+        journal = self._journal
 
         def reverse() -> None:
             self.rows, self.origin, self._objects, self.resizes = rows, origin, objects, resizes
+            self._journal = journal
             for place, row in written.items():
                 self._before[place] = self._store(place, row)
             self._reversals += 1

@@ -280,10 +280,12 @@ class Evaluator:
             self._migration = None
             self._upgrade = None
         if (cause := migration.error) is not None:
+            hooks = "migrate()" if self._applier.is_prepared else "on_new_cluster() or migrate()"
+            when = f"on its way to version {upgrade.version}, in {hooks}"
+            if self._applier.is_prepared and upgrade.version == self._applier.version:
+                when = "on its way to the new schema"
             error = ApplyError(
-                f"{self._name} raised {type(cause).__name__} on its way to version {upgrade.version}, in "
-                f"{'migrate()' if self._applier.is_prepared else 'on_new_cluster() or migrate()'}: "
-                f"{text_of(cause)}",
+                f"{self._name} raised {type(cause).__name__} {when}: {text_of(cause)}",
                 index=position.index,
             )
             error.__cause__ = cause

@@ -1,0 +1,210 @@
+"""`IndexOf`, and the checks of an index when its machine is defined."""
+
+from collections.abc import Callable, Mapping
+from operator import attrgetter, methodcaller
+from types import NoneType
+from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol, get_args, get_origin
+
+from mosaik.errors import ConfigError
+from mosaik.machines.values.keys import has_places
+from mosaik.machines.values.table import Table
+from mosaik.primitives.encoding.annotations import (
+    annotations_within,
+    bare_type,
+    bound_fields,
+    class_in,
+    unaliased,
+    union_members,
+    variables_of,
+)
+from mosaik.primitives.encoding.records import is_record, retired_of, since_of
+from mosaik.primitives.encoding.wire_type import validated_class
+
+_FORM: Final = 'NAME: Annotated[Table[KEY, VALUE], IndexOf("SOURCE", "FIELD")]'
+
+
+class IndexOf:
+    """Marks a `Table` of a `Machine` as an index, which mosaik keeps from the records of another attribute.
+
+    It is written as `by_customer: Annotated[Table[tuple[str, int], int], IndexOf("orders", "customer")]`.
+
+    A value of the index is the key of a record. A key of the index is the record's fields and, unless the
+    index is unique, the record's key. It is a tuple if that makes several items. A record with None in one
+    of the fields is left out. Commands and queries read the index as any `Table`, but cannot write to it.
+
+    Args:
+        source: The name of an attribute that is a `dict` or `Table` of records.
+        *fields: The names of one or more fields of those records, by which the index is sorted.
+        unique: Whether to reject a command with `DuplicateKey` if it leaves two records with equal fields.
+
+    Raises:
+        ConfigError: An argument is not a name. Defining the machine raises it if the source or a field
+            does not exist, or if the types of the table do not match them.
+    """
+
+    def __init__(self, source: str, *fields: str, unique: bool = False) -> None:
+        if not fields or any(type(each) is not str for each in (source, *fields)):
+            raise ConfigError(
+                f"IndexOf takes the names of an attribute and of one or more fields; write `{_FORM}`"
+            )
+        self._source: Final = source
+        self._fields: Final = fields
+        self._is_unique: Final = bool(unique)
+
+    def __repr__(self) -> str:
+        # The log records this text.
+        names = ", ".join(map(repr, (self._source, *self._fields)))
+        return f"IndexOf({names}, unique=True)" if self._is_unique else f"IndexOf({names})"
+
+
+class DeclaredAttribute(Protocol):
+    """What this package needs of an `Attribute`."""
+
+    @property
+    def where(self) -> str: ...
+    @property
+    def of(self) -> Any: ...
+    @property
+    def index(self) -> IndexOf | None: ...
+    def has_rows(self, cls: type) -> bool: ...
+
+
+class DeclaredIndex(NamedTuple):
+    """A checked index. `text` is its definition in the log, and `getters` read the fields of a record."""
+
+    name: str
+    where: str
+    text: str
+    source: str
+    getters: tuple[Callable[[Any], Any], ...]
+    is_unique: bool
+    since: int
+    retired: int
+
+
+def index_in(where: str, of: Any, default: Any) -> IndexOf | None:
+    """Return the mark of an attribute, if it has one. Refuse one that would have no effect."""
+    marks = [mark for _, part in annotations_within(of) for mark in _marks_of(part)]
+    if not marks and not isinstance(default, IndexOf):
+        return None
+    is_outermost = len(marks) == 1 and marks == _marks_of(unaliased(of))
+    if not is_outermost or marks[0] is IndexOf or class_in(of) is not Table or default:
+        raise ConfigError(
+            f"{where}: an index is an attribute of its own, with one IndexOf and no default; write "
+            f"`{_FORM}`"
+        )
+    mark: IndexOf = marks[0]
+    return mark
+
+
+def _marks_of(part: Any) -> list[Any]:
+    metadata = get_args(part)[1:] if get_origin(part) is Annotated else ()
+    return [each for each in metadata if each is IndexOf or isinstance(each, IndexOf)]
+
+
+def declare_indexes(attributes: Mapping[str, DeclaredAttribute]) -> dict[str, DeclaredIndex]:
+    """Return the indexes among a machine's attributes, or raise `ConfigError`."""
+    return {
+        name: _declare(name, attribute.index, attributes)
+        for name, attribute in attributes.items()
+        if attribute.index is not None
+    }
+
+
+def _declare(
+    name: str, mark: IndexOf, attributes: Mapping[str, DeclaredAttribute]
+) -> DeclaredIndex:
+    own = attributes[name]
+    source_name, fields, is_unique = mark._source, mark._fields, mark._is_unique  # pyright: ignore[reportPrivateUsage]
+    if (source := attributes.get(source_name)) is None:
+        others = ", ".join(each for each, it in attributes.items() if it.index is None)
+        raise ConfigError(
+            f"{own.where} is an index of {source_name!r}, which is no attribute of the state. "
+            f"There are: {others or 'none'}"
+        )
+    _require_retired_with(own, source.where, retired_of(source.of))
+    has_dicts = False
+    if not variables_of(source.of):  # A generic machine is checked once it has its arguments.
+        key, records = _key_and_records(own, source)
+        parts = [_field_type(own, records, each) for each in fields]
+        _require_types(own, parts if is_unique else [*parts, key], key)
+        has_dicts = _is_typed_dict(records[0])
+    getters = tuple(methodcaller("get", it) if has_dicts else attrgetter(it) for it in fields)
+    versions = since_of(own.of), retired_of(own.of)
+    return DeclaredIndex(name, own.where, repr(mark), source_name, getters, is_unique, *versions)
+
+
+def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:
+    """Return the spelling of the source's key type, and the types of its records."""
+    of = bare_type(unaliased(source.of))
+    cls, arguments = class_in(of), get_args(of)
+    is_mapping = isinstance(cls, type) and issubclass(cls, Mapping) and len(arguments) == 2
+    records = [*map(bare_type, union_members(arguments[1]))] if is_mapping else []
+    has_records = all(is_record(class_in(each)) for each in records)
+    if not has_records or len({*map(_is_typed_dict, records)}) != 1:
+        raise ConfigError(
+            f"{own.where} is an index of {source.where}, which must be a dict or Table whose values "
+            "are all records, such as dataclasses, or all of a TypedDict"
+        )
+    if not (source.has_rows(dict) or source.has_rows(Table)):
+        raise ConfigError(
+            f"{own.where} is an index of {source.where}, which is one row because of the type of its "
+            "keys. Make it a Table"
+        )
+    return _spelling([arguments[0]]), records
+
+
+def _is_typed_dict(record: Any) -> bool:
+    return issubclass(class_in(record), dict)
+
+
+def _field_type(own: DeclaredAttribute, records: list[Any], name: str) -> str:
+    """Return the spelling of the types that a field has in these records, without None."""
+    types: list[Any] = []
+    for record in records:
+        fields = {each.name: each for each in bound_fields(record)}
+        where = f"{class_in(record).__name__}.{name}"
+        if name not in fields:
+            raise ConfigError(
+                f"{own.where} is an index by {where}, which is no field. There are: "
+                f"{', '.join(fields) or 'none'}"
+            )
+        _require_retired_with(own, where, fields[name].retired)
+        for member in map(bare_type, union_members(bare_type(fields[name].annotation))):
+            types.append(validated_class(member) or member)
+            if not has_places(types[-1], in_table=True):
+                raise ConfigError(
+                    f"{own.where} is an index by {where}, whose type cannot be a key of a Table. Use "
+                    "a field that is text, bytes, a number, a UUID, a date, a datetime or an enum"
+                )
+    return _spelling(types, without="None")
+
+
+def _require_retired_with(own: DeclaredAttribute, needed: str, version: int) -> None:
+    if version < retired_of(own.of):
+        raise ConfigError(
+            f"{own.where} needs {needed}, which is retired; mark the index with Retired({version}) too"
+        )
+
+
+def _require_types(own: DeclaredAttribute, parts: list[str], value: str) -> None:
+    key = parts[0] if len(parts) == 1 else f"tuple[{', '.join(parts)}]"
+    if [_spelling([each]) for each in get_args(bare_type(own.of))] != [key, value]:
+        raise ConfigError(
+            f"{own.where} does not have the types of {own.index}; declare it as Table[{key}, {value}]"
+        )
+
+
+def _spelling(types: list[Any], without: str = "") -> str:
+    """Return one text for all ways to write the union of some key types."""
+    names: set[str] = set()
+    for member in (bare_type(it) for each in types for it in union_members(each)):
+        cls, arguments = class_in(member), get_args(member)
+        if cls is Literal:
+            names.update(_spelling([each.__class__]) for each in arguments)
+        elif cls is tuple:
+            items = ("..." if each is ... else _spelling([each]) for each in arguments)
+            names.add(f"tuple[{', '.join(items)}]")
+        else:
+            names.add("None" if cls in (None, NoneType) else getattr(cls, "__name__", repr(cls)))
+    return " | ".join(sorted(names - {without}))

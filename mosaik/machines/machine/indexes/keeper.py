@@ -1,0 +1,125 @@
+"""`IndexKeeper`: which indexes a transaction reads, updates and builds.
+
+A row of its own says that an index is built, because an empty index has no rows.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from threading import get_ident
+from typing import Any, Final, NamedTuple
+
+from mosaik.errors import AdditionNotInForce
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.machines.machine.indexes.entries import scan
+from mosaik.machines.machine.indexes.tracker import Tracker
+from mosaik.machines.machine.indexes.view import IndexView
+from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.machines.machine.views.access import Access
+from mosaik.machines.machine.views.view import elements_of
+
+#: Starts the name of the row that holds the definition with which an index was built.
+_BUILT: Final = "@index "
+
+
+class IndexScope(NamedTuple):
+    """The declared indexes, and the version in force.
+
+    Of those that are not built, a transaction `may_build` some when its code reads them. It `must_build` a
+    part of these in any case.
+    """
+
+    indexes: Mapping[str, DeclaredIndex]
+    version: int
+    may_build: Collection[str] = ()
+    must_build: Collection[str] = ()
+
+
+class IndexKeeper:
+    """The indexes of one transaction. `get` loads an attribute, and `loaded` has those in use."""
+
+    __slots__ = ("_access", "_get", "_is_final", "_loaded", "_marks", "_scope", "_trackers")
+
+    def __init__(
+        self,
+        scope: IndexScope,
+        access: Access,
+        get: Callable[[str], Any],
+        loaded: Mapping[str, Any],
+    ) -> None:
+        self._scope = scope
+        self._access = access
+        self._get = get
+        self._loaded = loaded
+        self._trackers: dict[str, Tracker] = {}
+        self._marks: list[Change] = []
+        self._is_final = access.is_query
+
+    def adopt(self, name: str, value: Any) -> Any:
+        """Return what the code gets for an attribute that was just loaded."""
+        if (index := self._scope.indexes.get(name)) is None:
+            return value
+        is_built = _is_built(index, self._access.rows)
+        if not is_built:
+            if index.retired <= self._scope.version:
+                return value
+            if name not in self._scope.may_build:
+                raise AdditionNotInForce.of(f"it reads the index {index.where}")
+            source = self._get(index.source)
+            if self._access.is_query:
+                return scan(index, source)
+            self._marks.append((DEFINE, _BUILT + name, VALUE, index.text))
+        if self._access.is_query:
+            return value
+        table = elements_of(value)
+        self._trackers[name] = Tracker(index, table, is_built=is_built)
+        return IndexView(table, partial(self._refresh, index))
+
+    def _refresh(self, index: DeclaredIndex) -> None:
+        access = self._access
+        if self._is_final or get_ident() != access.thread:
+            return
+        savepoint, access.savepoint = access.savepoint, None
+        try:
+            self._trackers[index.name].update(self._get(index.source))
+        finally:
+            access.savepoint = savepoint
+
+    def update(self, *, is_final: bool) -> None:
+        """Update the unique indexes after an inner call, and all at the end. Raise `DuplicateKey`."""
+        if self._is_final:
+            return
+        for name, index in self._scope.indexes.items():
+            if (is_final or index.is_unique) and self._is_due(index):
+                self._get(name)
+                self._refresh(index)
+        self._is_final = is_final
+
+    def _is_due(self, index: DeclaredIndex) -> bool:
+        if index.retired <= self._scope.version:
+            return False
+        if index.name in self._trackers:
+            return True
+        if _is_built(index, self._access.rows):
+            return index.source in self._loaded
+        return index.name in self._scope.must_build
+
+    def finish(self) -> list[Change]:
+        """Do the final update if it is still due, and return the changes that mark indexes as built."""
+        self.update(is_final=True)
+        return self._marks.copy()
+
+    def close(self) -> None:
+        """Release the transaction, so that freeing it needs no garbage collection."""
+        self._is_final = True
+        del self._get, self._loaded
+
+
+def _is_built(index: DeclaredIndex, rows: Rows) -> bool:
+    return rows.heads.get(_BUILT + index.name) == (VALUE, index.text)
+
+
+def drop_obsolete(indexes: Mapping[str, DeclaredIndex], rows: Rows, version: int) -> list[Change]:
+    """Return the changes that remove each built index that this code will not maintain in a version."""
+    built = {name.removeprefix(_BUILT) for name in rows.heads if name.startswith(_BUILT)}
+    kept = {name for name, it in indexes.items() if version < it.retired and _is_built(it, rows)}
+    return [(DROP, prefix + name) for name in sorted(built - kept) for prefix in ("", _BUILT)]

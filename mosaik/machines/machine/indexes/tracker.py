@@ -1,0 +1,184 @@
+"""`Tracker`: brings one index up to date with its source, as often as one transaction needs it.
+
+Theory of operation
+-------------------
+A record is known by its *slot*: the place of its row or, in a real mapping, the `id` of its key. The journal
+of a view names the rows that the command has decoded or written. The entry that the index has for such a row
+follows from the row as it was. If the source was cleared or assigned, the index is built again.
+
+The command may modify any record that it has seen, without notice. So each update also compares the indexed
+fields of those records with the objects that they held last. Keys are immutable, so identity is enough.
+
+A new entry *waits* until the end of an update, because a later record may free its place, as in a swap. If
+the place is still taken, it is a duplicate. The command may catch any error and go on, so an update that was
+interrupted can be repeated.
+
+No savepoint reverses the writes to an index. To the tracker, an undone inner call is one more change.
+"""
+
+from collections.abc import Mapping
+from itertools import compress
+from operator import is_not
+from typing import Any, Final
+
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.machines.machine.indexes.entries import IndexEntry, duplicate_error, entry_of
+from mosaik.machines.machine.rows.collection import Row
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.machines.machine.views.view import ContainerView, elements_of
+from mosaik.machines.values.keys import stored_key
+
+#: Stands for the source as the transaction found it.
+_STORED: Final = object()
+
+
+class Tracker:
+    """Writes the entries of an index to `table`. No savepoint may be active meanwhile."""
+
+    __slots__ = (
+        "_entries",
+        "_fields",
+        "_followed",
+        "_index",
+        "_keys",
+        "_read",
+        "_records",
+        "_table",
+        "_waiting",
+    )
+
+    def __init__(self, index: DeclaredIndex, table: Elements, *, is_built: bool) -> None:
+        self._index = index
+        self._table = table
+        #: The journal or the real mapping that the index reflects, and how much of a journal.
+        self._followed: object = _STORED if is_built else None
+        self._read = 0
+        self._entries: dict[Any, IndexEntry | None] = {}
+        self._waiting: dict[Any, IndexEntry] = {}
+        #: The records that the command may modify, their keys and each indexed field, all in one order.
+        self._records: dict[Any, Any] = {}
+        self._keys: dict[Any, Any] = {}
+        self._fields: list[dict[Any, Any]] = [{} for _ in index.getters]
+
+    def update(self, source: Any) -> None:
+        """Make the index equal a scan of the source, or raise `DuplicateKey`."""
+        has_seen_records = bool(self._records)
+        if isinstance(source, ContainerView):
+            self._follow_rows(elements_of(source))
+        else:
+            self._follow_mapping(source)
+        if has_seen_records:
+            self._follow_fields()
+        for slot, entry in [*self._waiting.items()] if self._waiting else ():
+            if not self._insert(slot, entry):
+                raise duplicate_error(self._index, self._table.get(entry[0]), entry)
+
+    def _follow_rows(self, rows: Elements) -> None:
+        journal = rows.journal()
+        if self._followed is _STORED and rows.origin == self._index.source:
+            self._followed = journal
+        if self._followed is not journal:
+            self._build(rows)
+        else:
+            for place, before in journal[self._read :]:
+                if place not in self._entries:
+                    self._entries[place] = before and self._stored_entry(rows, before)
+                self._follow_row(rows, place, rows.rows.get(place))
+        self._followed = journal
+        self._read = len(journal)
+
+    def _follow_row(self, rows: Elements, place: Any, row: Row | None) -> None:
+        if row is not None and (record := rows.decoded(place)) is not None:
+            self._watch(place, rows.key(row[0]), record)
+        else:
+            self._replace(place, row and self._stored_entry(rows, row))
+            self._unwatch(place)
+
+    def _stored_entry(self, rows: Elements, row: Row) -> IndexEntry | None:
+        record = rows.access.decode(row[1], rows.where, False)
+        return entry_of(self._index, rows.key(row[0]), record)
+
+    def _build(self, rows: Elements) -> None:
+        self._clear()
+        for columns in rows.rows.scan():
+            for place, key, cell in zip(*columns, strict=True):
+                self._follow_row(rows, place, (key, cell))
+                # The source may be large, so keep nothing that its rows can tell again.
+                if place in self._waiting:
+                    self._insert(place, self._waiting[place])
+                if place not in self._records:
+                    del self._entries[place]
+
+    def _follow_mapping(self, source: Mapping[Any, Any]) -> None:
+        if self._followed is not source:
+            self._clear()
+            self._followed = source
+        items = {id(key): (key, record) for key, record in source.items()}
+        for slot in self._entries.keys() - items.keys():
+            self._replace(slot, None)
+            self._unwatch(slot)
+            del self._entries[slot]
+        for slot, (key, record) in items.items():
+            if slot not in self._records or self._records[slot] is not record:
+                self._watch(slot, key, record)
+
+    def _follow_fields(self) -> None:
+        """Find the records that were modified in place. Each lookup does this, so it loops in C."""
+        records = self._records
+        for getter, seen in zip(self._index.getters, self._fields, strict=True):
+            differing = map(is_not, map(getter, records.values()), seen.values())
+            for slot in [*compress(records, differing)]:
+                self._watch(slot, self._keys[slot], records[slot])
+
+    def _watch(self, slot: Any, key: Any, record: Any) -> None:
+        self._replace(slot, entry_of(self._index, key, record))
+        self._records[slot] = record
+        self._keys[slot] = key
+        for getter, seen in zip(self._index.getters, self._fields, strict=True):
+            seen[slot] = getter(record)
+
+    def _unwatch(self, slot: Any) -> None:
+        if slot in self._records:
+            for each in (self._records, self._keys, *self._fields):
+                del each[slot]
+
+    def _replace(self, slot: Any, new: IndexEntry | None) -> None:
+        self._table.access.check()
+        old = self._entries.get(slot)
+        if old != new:
+            if old is not None and self._waiting.pop(slot, None) is None:
+                self._delete(old)
+            if new is not None:
+                self._waiting[slot] = new
+        self._entries[slot] = new
+
+    def _insert(self, slot: Any, entry: IndexEntry) -> bool:
+        """Store a waiting entry, or return False if its place is taken."""
+        place, indexed, key = entry
+        table = self._table
+        if table.rows.get(place) is not None:
+            return False
+        table.put(place, table.access.encode(stored_key(indexed, place), table.where), key)
+        del self._waiting[slot]
+        return True
+
+    def _delete(self, entry: IndexEntry) -> None:
+        place, _, key = entry
+        table = self._table
+        if table.rows.get(place) is not None and table.get(place) == key:
+            table.delete(place)
+            return
+        # A stored field can move away from its entry, as a future time does if its zone gets new rules.
+        cell = table.access.encode(key, table.where)
+        for places, _, cells in table.rows.scan():
+            if cell in cells:
+                table.delete(places[cells.index(cell)])
+                return
+
+    def _clear(self) -> None:
+        self._followed = None
+        self._table.clear()
+        self._entries.clear()
+        self._waiting.clear()
+        for each in (self._records, self._keys, *self._fields):
+            each.clear()

@@ -1,0 +1,43 @@
+"""`IndexView`: an index as a command sees it."""
+
+from collections.abc import Callable, Iterator
+from typing import Any, NoReturn
+
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.machines.machine.views.mappings import TableView
+
+
+def write_refusal(where: str) -> ConfigError:
+    """Return the error for code that modifies or assigns an index."""
+    return ConfigError(f"{where} is an index, which mosaik maintains; change the records instead")
+
+
+class IndexView(TableView):
+    """Calls `refresh` before each lookup and at the start of each loop, and refuses all writes."""
+
+    __slots__ = ("_refresh",)
+
+    def __init__(self, _elements: Elements, refresh: Callable[[], None]) -> None:
+        self._refresh = refresh
+
+    def __len__(self) -> int:
+        self._refresh()
+        return super().__len__()
+
+    def _find(self, key: Any) -> Any:
+        self._refresh()
+        return super()._find(key)
+
+    def _iterate(self, what: int, reverse: bool) -> Iterator[Any]:
+        self._refresh()
+        return super()._iterate(what, reverse)
+
+    def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
+        self._refresh()
+        return super()._between(low, high, reverse)
+
+    def _refuse(self, *_arguments: Any, **_named: Any) -> NoReturn:
+        raise write_refusal(self._elements.where)
+
+    __setitem__ = __delitem__ = setdefault = pop = popitem = clear = _refuse

@@ -1,0 +1,146 @@
+"""Adding, changing and removing an index of a group that has data."""
+
+from typing import Any
+
+import pytest
+
+from mosaik.errors import ConfigError, DuplicateKey, GroupMismatch, VersionNotInForce
+from mosaik.groups.runtime.machine.kind_choice import kind_of
+from mosaik.machines.machine.indexes.recorded import indexes_in_force
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades.releases import Edit, attribute, field, release, version
+from tests.groups.upgrades.support import Nodes, previous_release
+from tests.groups.upgrades.test_additions import OLD, lead, read, run
+
+MARK = "IndexOf('orders', 'cents', unique=True)"
+TWINS = "self.orders.update(a=Order(1), b=Order(1))"
+
+
+def index(marks: str = MARK) -> Edit:
+    return attribute(f"by: Annotated[Table[int, str], {marks}]")
+
+
+def migration(statement: str) -> Edit:
+    return "    @query\n", f"    def migrate(self, version): {statement}\n\n    @query\n"
+
+
+INDEXED = release(index())
+
+
+async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(nodes: Nodes) -> None:
+    (node,) = await nodes.form(OLD())
+    await run(node, TWINS)
+    await node.restart(INDEXED())
+    with pytest.raises(VersionNotInForce, match=r"orders\['a'\] and orders\['b'\] both have 1"):
+        await node.group.upgrade()
+    with pytest.raises(VersionNotInForce, match=r"reads the index Shop\.by"):
+        await read(node, "self.by")
+    await node.restart(OLD())
+    await node.restart(INDEXED())
+    await run(node, "self.orders['b'].cents = 2")
+    await node.group.upgrade()
+    assert await read(node, "self.by") == "Table({1: 'a', 2: 'b'})"
+    with pytest.raises(DuplicateKey):
+        await run(node, TWINS)
+    await node.group.close()
+    assert isinstance(await node.failure(OLD()), GroupMismatch)
+
+
+@pytest.mark.slow
+async def test_index_waits_for_a_member_of_the_previous_release(nodes: Nodes) -> None:
+    new, other, old = await nodes.form(OLD(), OLD(), OLD())
+    with previous_release():
+        await old.restart(OLD())
+    for node in new, other:
+        await node.restart(INDEXED())
+    await lead(new, nodes)
+    with pytest.raises(VersionNotInForce):
+        await read(new, "self.by")
+    await lead(old, nodes)
+    await run(old, "self.orders['a'] = Order(1)")
+    await old.restart(INDEXED())
+    await old.group.upgrade()
+    assert await read(new, "self.by") == "Table({1: 'a'})"
+
+
+def test_record_has_the_definition_where_the_previous_release_compares_types() -> None:
+    assert dict(kind_of(INDEXED()).code.record(1).types)["by"] == f"{MARK} | Table"
+
+
+def test_index_of_an_added_field_has_its_recorded_default() -> None:
+    key = "tuple[Plan, UUID, datetime]"
+    table = "dict[str, Order] = {}", f"Table[{key}, Order]"
+    declared = f"Annotated[Table[tuple[int, {key}], {key}], IndexOf('orders', 'tax')]"
+    indexes = attribute(f"by: {declared}"), attribute(f"twin: {declared}")
+    old, order = release(table), "self.orders[Plan.PRO, UUID(int=1), datetime.min]"
+    harness: Any = MachineHarness(old)
+    harness.execute(old.run(f"{order} = Order(1)"))
+    for default in 7, 19:
+        harness.restart(release(*indexes, field(f"tax: int = {default}"), table))
+    assert [tax for tax, _ in harness.machine.by] == [7]
+    harness.execute(harness.machine.__class__.run(f"{order}.tax += 1"))
+    assert [tax for tax, _ in (*harness.machine.by, *harness.machine.twin)] == [8, 8]
+
+
+def test_record_without_a_schema_puts_no_index_in_force_among_peers() -> None:
+    machine = release(index(), version(2))()
+    indexes, code = machine._mosaik_runner.definition.state.indexes, kind_of(machine).code
+    assert not indexes_in_force(indexes, code.record(1), has_peers=True)
+    assert indexes_in_force(indexes, code.record(2), has_peers=True) == {"by"}
+
+
+def test_harness_at_an_earlier_version_builds_an_index_again_after_a_rollback() -> None:
+    new = release(index(), version(2))
+    harness: Any = MachineHarness(new, version=1)
+    harness.restart(OLD)
+    harness.execute(OLD.run("self.orders['a'] = Order(1)"))
+    harness.restart(new)
+    harness.upgrade()
+    assert harness.machine.by == {1: "a"}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [(MARK, MARK.replace("cents", "tax")), (MARK, "''"), ("''", MARK), (MARK, "Retired(2)")],
+)
+def test_changed_index_is_refused(old: str, new: str) -> None:
+    harness: Any = MachineHarness(release(field("tax: int"), index(old)))
+    with pytest.raises(ConfigError, match=r"Shop\.by was changed from .* under another name"):
+        harness.restart(release(field("tax: int"), index(new), version(2)))
+
+
+@pytest.mark.parametrize("reading", ["pass", "assert version == 2 or self.by[2] == 'b'"])
+def test_index_is_built_after_the_migrations_or_when_one_reads_it(reading: str) -> None:
+    harness: Any = MachineHarness(OLD)
+    harness.execute(OLD.run(TWINS))
+    repair = migration(f"self.orders['b'].cents = version - 1; {reading}; del self.orders['c']")
+    adding = "version): ", "version): self.orders['c'] = Order(9); "
+    harness.restart(release(index(), version(3), repair, adding))
+    harness.upgrade()
+    assert harness.machine.by == {1: "a", 2: "b"}
+
+
+def test_migration_maintains_an_index_and_fails_on_a_duplicate() -> None:
+    harness: Any = MachineHarness(INDEXED)
+    harness.execute(INDEXED.run("self.orders['a'] = Order(1)"))
+    harness.restart(release(index(), version(2), migration(TWINS)))
+    with pytest.raises(DuplicateKey):
+        harness.upgrade()
+    harness.restart(release(index(), version(2), migration("self.orders['a'].cents *= 100")))
+    harness.upgrade()
+    assert harness.machine.by == {100: "a"}
+
+
+def test_retired_index_holds_until_its_version_and_leaves_nothing() -> None:
+    retiring = release(index(f"{MARK}, Retired(2)"), version(2), migration(TWINS))
+    harness: Any = MachineHarness(INDEXED)
+    harness.execute(INDEXED.run("self.orders['a'] = Order(1)"))
+    harness.restart(retiring)
+    with pytest.raises(DuplicateKey):
+        harness.execute(retiring.run(TWINS))
+    harness.upgrade()
+    harness.execute(retiring.run("self.orders['b'].cents = 2"))
+    assert harness.machine.by == {}
+    harness.restart(release(version(2)))
+    harness.restart(release(version(2), index()))
+    assert harness.machine.by == {1: "a", 2: "b"}

@@ -1,0 +1,213 @@
+"""Random commands, after and within which each index must equal a scan of its source."""
+
+from collections import Counter, OrderedDict
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from random import Random
+from typing import Annotated, Any, Final
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from mosaik import DuplicateKey, IndexOf, Machine, Rejected, Table, command, query
+from mosaik.errors import VersionNotInForce
+from mosaik.machines.machine.indexes.keeper import IndexKeeper
+from mosaik.machines.machine.indexes.tracker import Tracker
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades.support import Nodes
+from tests.planting import Change, edits, skips
+
+#: The first two are an hour apart, and equal to Python.
+TIMES: Final = [
+    *(datetime(2025, 10, 26, 2, 30, fold=it, tzinfo=ZoneInfo("Europe/Berlin")) for it in (0, 1)),
+    datetime(2025, 10, 26, 1, tzinfo=UTC),
+]
+
+
+@dataclass
+class Order:
+    customer: str
+    due: datetime
+    invoice: int | None
+
+
+def random_order(random: Random) -> Order:
+    return Order(random.choice("abc"), random.choice(TIMES), random.randrange(25) or None)
+
+
+class Plain(Machine, name="shop"):
+    orders: OrderedDict[int, Order] = OrderedDict()
+    spare: OrderedDict[int, Order] = OrderedDict()
+
+    @command
+    def run(self, seed: str) -> None:
+        self.steps(Random(seed))
+        # With "!", no duplicate remains, so the command must not be rejected.
+        for order in self.duplicates() if seed.endswith("!") else ():
+            order.invoice = None
+
+    @command
+    def inner(self, seed: float, fails: bool) -> None:
+        self.steps(Random(seed))
+        if fails:
+            raise Rejected("undone")
+
+    def steps(self, random: Random) -> None:
+        held: list[Order] = []
+        for _ in range(random.randrange(1, 9)):
+            kind, key, new = random.randrange(40), random.randrange(8), random_order(random)
+            if kind < 10:
+                self.orders[key] = new
+                held.append(new)
+            elif kind < 15:
+                held += [self.orders.get(key, new)]
+            elif kind < 22 and held:
+                name, one = random.choice([*vars(new)]), random.choice(held)
+                other = vars(random.choice([new, self.orders.get(key, new)]))
+                vars(one)[name], other[name] = other[name], vars(one)[name]
+            elif kind < 29:
+                self.compare()
+            elif kind < 34:
+                with suppress(Rejected):
+                    self.inner(random.random(), fails=key < 5)
+            else:
+                self.rearrange(random.randrange(10), key)
+
+    def rearrange(self, kind: int, key: int) -> None:
+        if kind == 0:
+            self.orders.clear()
+        elif kind == 1:
+            self.orders = OrderedDict(item for item in self.orders.items() if item[0] != key)
+        elif kind == 2:
+            self.orders, self.spare = self.spare, self.orders
+        elif key in self.orders and kind < 5:
+            self.orders.move_to_end(key)
+        elif key in self.orders and kind < 7:
+            self.orders[key // 2] = self.orders.pop(key)
+        elif key in self.orders:
+            del self.orders[key]
+
+    def duplicates(self) -> list[Order]:
+        counts = Counter(each.invoice for each in self.orders.values())
+        return [it for it in self.orders.values() if it.invoice and counts[it.invoice] > 1]
+
+    def compare(self) -> None:
+        pass
+
+
+class Indexed(Plain):
+    by_due: Annotated[Table[tuple[str, datetime, int], int], IndexOf("orders", "customer", "due")]
+    by_invoice: Annotated[Table[int, int], IndexOf("orders", "invoice", unique=True)]
+
+    def compare(self) -> None:
+        with suppress(VersionNotInForce):
+            assert self.matches()
+
+    @query
+    def matches(self) -> bool:
+        # The indexes come first, because the scan shows every record to them.
+        due = [(name, at.timestamp(), key, it) for (name, at, key), it in self.by_due.items()]
+        try:
+            invoices = list(self.by_invoice.range())
+        except DuplicateKey:
+            return bool(self.duplicates())
+        items = self.orders.items()
+        return (due, invoices) == (
+            sorted((it.customer, it.due.timestamp(), key, key) for key, it in items),
+            sorted((it.invoice, key) for key, it in items if it.invoice is not None),
+        )
+
+
+def check_in_harness(commands: int) -> None:
+    harness = MachineHarness(Plain)
+    for seed in range(10):
+        harness.execute(Plain.run(f"{seed}!"))
+    harness.restart(Indexed)
+    rejected = 0
+    for seed in range(commands):
+        assert harness.query(Indexed.matches())
+        try:
+            harness.execute(Indexed.run(f"{seed}" if seed % 3 else f"{seed}!"))
+        except DuplicateKey:
+            assert seed % 3
+            rejected += 1
+    assert rejected
+
+
+def test_index_equals_a_scan_within_and_after_each_command() -> None:
+    check_in_harness(400)
+
+
+BUGS: Final[dict[str, Change]] = {
+    "misses changes in place": skips(Tracker._follow_fields),
+    "takes equal times for the same": edits(
+        Tracker._follow_fields, "is_not", "lambda a, b: a != b"
+    ),
+    "keeps old entries": skips(Tracker._delete),
+    "keeps entries of a replaced source": edits(Tracker._clear, "self._table.clear()", "pass"),
+    "overwrites a duplicate": edits(Tracker._insert, "table.rows.get(place) is not None", "False"),
+    "misses a swap of attributes": edits(Tracker._follow_rows, " == self._index.source", ""),
+    "misses an undone write": edits(Elements._reverse_write, "self._journal is not None", "False"),
+    "misses a later read": edits(Elements.value, "self._journal is not None", "False"),
+    "misses clear()": edits(Elements.clear, "self._journal = None", "pass"),
+    "is undone twice": edits(
+        IndexKeeper._refresh, "savepoint, None", "savepoint, access.savepoint"
+    ),
+    "is stale within a command": edits(IndexKeeper.adopt, "partial(self._refresh, index)", "int"),
+    "is built empty": edits(IndexKeeper.adopt, "is_built=is_built", "is_built=True"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bug_differs_from_the_scan(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    BUGS[name].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        check_in_harness(400)
+
+
+async def check_in_group(nodes: Nodes) -> None:
+    random = Random(1)
+    await nodes.form(Plain(), Plain(), Plain())
+
+    async def work(leader: Any, suffix: str) -> None:
+        await leader.group.execute(Plain.run("!"))
+        current, *_ = await nodes.by_role()
+        if current is not leader:
+            await current.group.transfer_leadership(leader.peer)
+        for _ in range(15):
+            with suppress(DuplicateKey):
+                await random.choice(nodes).group.execute(Plain.run(f"{random.random()}{suffix}"))
+
+    for node in nodes[:2]:
+        await node.restart(Indexed())
+        await work(node, "!")
+        await work(nodes[2], "!")
+        with pytest.raises(VersionNotInForce, match=r"reads the index Indexed\.by_due"):
+            await node.group.query(Indexed.matches())
+    await nodes[2].restart(Indexed())
+    await nodes[2].group.upgrade()
+    for node in (*nodes, *nodes):
+        if random.randrange(2):
+            await node.group.snapshot()
+        await node.restart(Indexed())
+        assert await node.group.query(Indexed.matches())
+        await work(node, "")
+        for each in nodes:
+            assert await each.group.query(Indexed.matches())
+
+
+@pytest.mark.slow
+async def test_added_index_equals_a_scan_across_restarts(nodes: Nodes) -> None:
+    await check_in_group(nodes)
+
+
+@pytest.mark.slow
+async def test_index_that_is_built_empty_is_detected_in_a_group(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    BUGS["is built empty"].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        await check_in_group(nodes)
