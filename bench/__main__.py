@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench import busy, encryption, machines, many_groups, monitoring, snapshots
+from bench import busy, encryption, indexes, machines, many_groups, monitoring, snapshots
 from bench import failures as failing
 from bench.baseline import compare as baseline
 from bench.chart import draw, draw_disk_usage
@@ -181,6 +181,10 @@ def _machines(options: argparse.Namespace) -> Report:
     return Report.of_tables(f"{rates}\n\n{run_async(machines.snapshot_stalls(1_000_000))}")
 
 
+def _indexes(options: argparse.Namespace) -> Report:
+    return Report.of_tables(run_async(indexes.run(8 * options.runs)))
+
+
 def _failures(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(failing.run(options.stores[-1], 4 * options.seconds)))
 
@@ -242,6 +246,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "baseline": _baseline,
     "records": partial(_baseline, only_records=True),
     "machines": _machines,
+    "indexes": _indexes,
     "snapshots": _snapshots,
     "failures": _failures,
     "clients": _clients,

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from pathlib import Path
 from random import randrange
 from statistics import median
 from typing import Any, Final, NamedTuple
@@ -32,7 +33,7 @@ from mosaik import (
 )
 from mosaik.machines import ApplyContext, StateMachine
 
-__all__ = ["run", "snapshot_stalls"]
+__all__ = ["run", "snapshot_stalls", "start_group", "take_turn"]
 
 OUTSTANDING: Final = 256
 #: The two groups take turns of this many seconds, so that both see the same background load.
@@ -113,29 +114,35 @@ class _Turn(NamedTuple):
     cpu_microseconds: float
 
 
-async def _leader(stack: AsyncExitStack, factory: Callable[[], Any]) -> Group[Any, Any, Any]:
+async def start_group(
+    stack: AsyncExitStack, factory: Callable[[], Any], directory: Path | None = None
+) -> Group[Any, Any, Any]:
+    """Start three members, on SQLite if there is a directory, and return the leader."""
     key, config = GroupKey.generate(), ConsensusConfig(bootstrap_expect=3, bootstrap_delay=0.2)
     networks: list[Network] = []
     groups: list[Group[Any, Any, Any]] = []
-    for _ in range(3):
+    for number in range(3):
         seeds = [address for each in networks for address in each.addresses]
-        network = Network("bench", listen="127.0.0.1:0", bootstrap=seeds)
+        data_dir = None if directory is None else directory / str(number)
+        network = Network("bench", listen="127.0.0.1:0", bootstrap=seeds, data_dir=data_dir)
         networks.append(await stack.enter_async_context(network))
         builder = network.groups().with_key(key).with_consensus_config(config)
         machine: StateMachine[Any, Any, Any] = factory()
         stage = builder.with_state_machine(machine).with_snapshots(None)
-        groups.append(await stack.enter_async_context(stage.join()))
+        stored = stage if directory is None else stage.with_log_storage("sqlite")
+        groups.append(await stack.enter_async_context(stored.join()))
     for group in groups:
         await group.when().online()
     return next(group for group in groups if group.is_leader)
 
 
-async def _turn(group: Group[Any, Any, Any], build: Callable[[str], Any]) -> _Turn:
+async def take_turn(group: Group[Any, Any, Any], build: Callable[[str], Any]) -> _Turn:
+    """Execute the commands that `build` makes from keys, for one turn."""
     count, started, cpu = 0, time.perf_counter(), time.process_time()
 
     async def write() -> None:
         nonlocal count
-        while time.perf_counter() < started + _TURN:
+        while not count or time.perf_counter() < started + _TURN:
             count += 1
             await group.execute(build(_NAMES[count % KEYS]))
 
@@ -197,12 +204,15 @@ async def snapshot_stalls(keys: int) -> str:
 async def run(seconds: float) -> str:
     """Load each machine for ``seconds``, and return a table of the medians."""
     async with AsyncExitStack() as stack:
-        hand_group, declared_group = await _leader(stack, ByHand), await _leader(stack, Declared)
+        hand_group, declared_group = (
+            await start_group(stack, ByHand),
+            await start_group(stack, Declared),
+        )
         by_hand: list[_Turn] = []
         declared: list[_Turn] = []
         for _ in range(1 + max(1, round(seconds / _TURN))):
-            by_hand.append(await _turn(hand_group, lambda key: _Put(key, VALUE)))
-            declared.append(await _turn(declared_group, lambda key: Declared.put(key, VALUE)))
+            by_hand.append(await take_turn(hand_group, lambda key: _Put(key, VALUE)))
+            declared.append(await take_turn(declared_group, lambda key: Declared.put(key, VALUE)))
     # The first turn is the warm-up.
     base, other = (_Turn(*map(median, zip(*each[1:], strict=True))) for each in (by_hand, declared))
     return (
