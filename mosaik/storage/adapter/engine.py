@@ -47,12 +47,13 @@ from mosaik.errors import (
     StorageUnavailable,
 )
 from mosaik.storage.adapter.commands import CommandSource
-from mosaik.storage.adapter.thread import StoreThread
+from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change
 from mosaik.storage.protocol import AnyStorage, Batch, capabilities_of
 from mosaik.storage.store.format.metadata import RecordCodec
 from mosaik.storage.store.format.segments import segment_of_entry, split_segment
+from mosaik.storage.transient import is_transient
 
 #: The number of store indexes that one log owns.
 WINDOW: Final = 1 << 48
@@ -256,11 +257,23 @@ class StorageEngine(CommandSource):
         data = bytes(range(256))
         a, b, c, d = range(_TEST_START + 1, _TEST_START + 5)
         state = next_state()
-        store.write(Batch(delete=[(a, d)], entries=[(i, data) for i in (a, b, c, d)], state=state))
+        entries = [(index, data) for index in (a, b, c, d)]
+        hint = (
+            f"The self-test uses the indexes {a} to {d}; check that neither the driver nor the "
+            "column turns them into floats or 32-bit integers"
+        )
+        try:
+            store.write(Batch(delete=[(a, d)], entries=entries, state=state))
+            found = store.read(b, c)
+        except StoreMethodError as error:
+            if isinstance(error.__cause__, OSError) or is_transient(error):
+                raise
+            raise StoreMethodError(f"{error}. {hint}") from error.__cause__
         require(store.state() == state, "state() must return the state of the last batch")
         require(
-            store.read(b, c) == {b: data, c: data},
-            "read(first, last) must return the entries written from first to last, both included",
+            found == {b: data, c: data},
+            "read(first, last) must return the entries written from first to last, both included, "
+            f"but read({b}, {c}) gave the indexes {list(found)[:4]}. {hint}",
         )
         state = next_state()
         store.write(Batch(delete=[(a, a), (c, d)], entries=[(b, b"b"), (c, b"c")], state=state))

@@ -110,6 +110,18 @@ class ExcludesLast(Journal):
         return super().read(first, last - 1)
 
 
+class ReadsByFloat(Journal):
+    def read(self, first: int, last: int) -> Iterable[tuple[int, bytes]]:
+        query = "SELECT id, data FROM entries WHERE id BETWEEN ? AND ?"
+        return self.db.execute(query, (float(first), float(last)))
+
+
+class WritesByFloat(Journal):
+    def write(self, batch: Batch) -> None:
+        rows: Any = [(float(index), data) for index, data in batch.entries]
+        super().write(replace(batch, entries=rows))
+
+
 class NeverDeletes(Journal):
     def write(self, batch: Batch) -> None:
         super().write(replace(batch, delete=()))
@@ -155,6 +167,8 @@ class ConnectsEarly(Journal):
     [
         (NeverCommits, "must commit"),
         (ExcludesLast, "both included"),
+        (ReadsByFloat, r"gave the indexes \[\].* indexes 9223372036854775793 to .* floats"),
+        (WritesByFloat, r"datatype mismatch.* indexes 9223372036854775793 to .* floats"),
         (NeverDeletes, "must first delete"),
         (DeletesLast, "must return the entries written"),
         (ForgetsState, "must return the state"),

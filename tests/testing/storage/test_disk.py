@@ -10,8 +10,10 @@ import pytest
 from mosaik.cli import main
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.harness.crash_states import (
+    PAGE,
     crash_states,
     extreme_states,
+    lost_page_states,
     prefix_states,
     sample_states,
 )
@@ -87,6 +89,19 @@ def test_sync_of_new_file_persists_its_own_name_only(machine: Machine) -> None:
     point = machine.disk.add_crash_point("")
     assert {"a": b""} in trees(point)
     assert all("a" in tree for tree in trees(point))
+
+
+def test_each_page_is_lost_alone_and_an_appended_one_only_with_holes(machine: Machine) -> None:
+    old, new = b"o" * PAGE, b"n" * PAGE
+    node = machine.file("a", 2 * old)
+    machine.write(node, 0, new[:100])
+    machine.write(node, 100, new[100:] + new)
+    machine.write(node, 2 * PAGE, new)
+    points = [machine.disk.add_crash_point("")]
+    overwritten = [old + new + new, new + old + new]
+    assert [crash.tree["a"] for crash in lost_page_states(points)] == overwritten
+    with_holes = [crash.tree["a"] for crash in lost_page_states(points, holes=True)]
+    assert with_holes == [*overwritten, new + new + bytes(PAGE)]
 
 
 def test_new_name_may_be_lost_until_directory_is_synced(machine: Machine) -> None:

@@ -6,10 +6,12 @@ import re
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import Mock
 
 import pytest
 
 from mosaik.testing.storage import BackendUnderTest, RuleOutcome, RuleResult, rules, run_rule
+from mosaik.testing.storage.rulebook import kill
 from mosaik.testing.storage.worker.client import _servers, start_worker
 from tests.testing.storage import unsafe_stores as stores
 from tests.testing.storage.test_mutants import skip_without_strace
@@ -26,6 +28,7 @@ CAUGHT_BY: Final[dict[type[Any], tuple[str, str]]] = {
         r"step 2 was acknowledged, but .*\n.* file {dir}/store/log$",
     ),
     stores.SplitsLargeDeletes: ("POWER-05", r"step 8 was acknowledged, but observed"),
+    stores.TrustsBothEnds: ("POWER-04", r"with write\(log\) torn: .* died with SIGABRT"),
     stores.RotatesByRename: ("POWER-05", r"rename\(next, log\+\).*\n.* directory {dir}/store$"),
     stores.CheckpointsWithoutSync: ("POWER-05", r"Missing: fsync of the file {dir}/store/base$"),
     stores.CompactsBeforeSync: ("POWER-05", r"without write\(merged\).*\n.* file {dir}/store/log$"),
@@ -80,6 +83,26 @@ def test_unsafe_store_fails_intended_rule(store: type[Any]) -> None:
 def test_store_that_syncs_passes_power_rule(store: type[Any], id_: str) -> None:
     result = run(store, id_)
     assert result.outcome is RuleOutcome.PASSED, result.detail
+
+
+@pytest.mark.parametrize(
+    ("store", "shape"),
+    [
+        (stores.TearsState, "changes only the state"),
+        (stores.TearsAppend, "only appends"),
+        (stores.TearsTruncation, "truncates and appends"),
+        (stores.TearsPruning, "only prunes"),
+        (stores.TearsPruningWithAppend, "prunes and appends"),
+    ],
+)
+def test_kill_rule_finds_each_torn_shape_without_random_kills(
+    store: type[Any], shape: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    skip_without_strace("KILL-03")
+    monkeypatch.setattr(kill, "_kill_at_random", Mock())
+    result = run(store, "KILL-01")
+    assert result.outcome is RuleOutcome.FAILED, result.detail
+    assert f"during a commit that {shape}: expected" in result.detail
 
 
 def test_store_with_files_outside_its_directory_is_not_verified(

@@ -162,6 +162,52 @@ class SplitsLargeDeletes(Journal):
         super().commit(delete, rows, sync=sync)
 
 
+class TearsOneShape(Journal):
+    """libsql: only some statements open a transaction. Here one shape of batch gets none."""
+
+    #: Whether that batch truncates, prunes and appends.
+    shape: tuple[bool, bool, bool]
+
+    def commit(self, delete: Ranges, rows: Rows, *, sync: bool = True) -> None:
+        prunes = any(first - 1 not in self.rows for first, _ in delete)
+        appends = any(0 < index < 1 << 62 for index, _ in rows)
+        if (bool(delete) and not prunes, prunes, appends) == self.shape:
+            super().commit([(_STATE, _STATE)], ())
+        super().commit(delete, rows, sync=sync)
+
+
+class TearsState(TearsOneShape):
+    shape = (False, False, False)
+
+
+class TearsAppend(TearsOneShape):
+    shape = (False, False, True)
+
+
+class TearsTruncation(TearsOneShape):
+    shape = (True, False, True)
+
+
+class TearsPruning(TearsOneShape):
+    shape = (False, True, False)
+
+
+class TearsPruningWithAppend(TearsOneShape):
+    shape = (False, True, True)
+
+
+class TrustsBothEnds(Journal):
+    """A record whose first and last pages are there counts as whole, and its decoder then panics."""
+
+    def replay(self, path: Path) -> None:
+        content = path.read_bytes()
+        super().replay(path)
+        rest = content[path.stat().st_size :]
+        before, hole, after = rest.partition(bytes(4 * KIB))
+        if hole and min(len(before), len(after)) > 4 * KIB and bytes(512) not in before + after:
+            os.abort()
+
+
 class RotatesByRename(Journal):
     """etcd's WAL: the next segment is prepared under another name. Here the rename is not synced."""
 

@@ -15,6 +15,8 @@ from mosaik.testing.storage.harness.disk import CrashPoint, DiskChange, FileTree
 _MAX_EXHAUSTIVE: Final = 6
 #: With more, this many random subsets are generated.
 _SAMPLES: Final = 200
+#: The bytes of a file that the kernel writes back together.
+PAGE: Final = 4096
 
 
 class CrashState(NamedTuple):
@@ -123,6 +125,35 @@ def crash_states(
                 if crash not in seen:
                     seen.add(crash)
                     yield CrashState(point, crash[0], dict(crash[1]), holes)
+
+
+def lost_page_states(points: Sequence[CrashPoint], *, holes: bool = False) -> Iterator[CrashState]:
+    """Yield the states in which everything reached the disk but one of a file's unsynced pages.
+
+    Such a commit looks complete at both ends, and a random tear almost never leaves it. Without
+    holes, a page that extends its file is not lost alone.
+    """
+    for point in points:
+        everything = frozenset(change.number for change in [*point.unsynced, *point.never_synced])
+        for pages in _unsynced_pages(point):
+            for page, writes in pages.items():
+                if len(pages) > 1 and (holes or not any(write.grows for write in writes)):
+                    torn = {write.number: _sectors_outside(write, page) for write in writes}
+                    yield CrashState(point, everything, torn, holes)
+
+
+def _unsynced_pages(point: CrashPoint) -> Iterable[Mapping[int, Sequence[DiskChange]]]:
+    """Return, for each file, its unsynced writes by the number of each page that they touch."""
+    files: dict[tuple[int, ...], dict[int, list[DiskChange]]] = {}
+    for write in (change for change in point.unsynced if change.data):
+        for page in range(write.at // PAGE, (write.at + len(write.data) - 1) // PAGE + 1):
+            files.setdefault(write.nodes, {}).setdefault(page, []).append(write)
+    return files.values()
+
+
+def _sectors_outside(write: DiskChange, page: int) -> frozenset[int]:
+    sectors = enumerate(write.sectors)
+    return frozenset(number for number, (start, _) in sectors if (write.at + start) // PAGE != page)
 
 
 def sample_states(

@@ -15,7 +15,7 @@ from mosaik._system.processes import Signals, send_signal
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, NotVerifiable, RuleViolation
 from mosaik.testing.storage.harness.crash_states import crash_states, extreme_states, write_tree
-from mosaik.testing.storage.harness.disk import CrashPoint
+from mosaik.testing.storage.harness.disk import CrashPoint, FileTree
 from mosaik.testing.storage.harness.injector import KILL, Fault, faults_by_file
 from mosaik.testing.storage.harness.reopen import Reopener, read_tree
 from mosaik.testing.storage.harness.replay import SyscallReplay
@@ -23,6 +23,7 @@ from mosaik.testing.storage.harness.strace import (
     SYNCS,
     WRITES,
     Syscall,
+    require_strace,
     trace_syscalls,
 )
 from mosaik.testing.storage.registry import Guarantee, rule
@@ -33,6 +34,15 @@ from mosaik.testing.storage.workload import Observation, Workload
 _CYCLE_LENGTH: Final = 12
 #: A step that appends to one log and truncates the other.
 TWO_LOG_STEP: Final = 9
+#: A step for each shape of commit. A driver may open a transaction only for some statements, so one
+#: atomic shape says nothing about the others.
+_SHAPES: Final = {
+    2: "changes only the state",
+    3: "only appends",
+    TWO_LOG_STEP: "truncates and appends",
+    10: "only prunes",
+    11: "prunes and appends",
+}
 #: The number of kills at random times. Without strace, many more replace the targeted kills.
 _RANDOM_KILLS: Final = 5
 _RANDOM_KILLS_WITHOUT_STRACE: Final = 60
@@ -84,7 +94,7 @@ def require_poisoned(writer: WorkerProcess, seed: int, step: int) -> None:
 @rule("KILL-01", Guarantee.KILL_SAFE)
 def killed_while_writing(context: RuleContext) -> None:
     """After SIGKILL, all acknowledged batches are present. The commit in progress is wholly present
-    or wholly absent.
+    or wholly absent, whether it appends, truncates, prunes or changes only the state.
     """
     _kill_at_random(context, _RANDOM_KILLS)
     try:
@@ -94,29 +104,52 @@ def killed_while_writing(context: RuleContext) -> None:
 
 
 def _kill_at_every_call(context: RuleContext) -> None:
-    """Kill the writer at each write and each sync of a commit to two logs."""
-    writer, directory, _ = prepare_writer(context)
-    writer.kill()
-    before = read_tree(directory)
-    writer = context.open_in_worker(directory)
-    with trace_syscalls(writer, content=False) as calls:
-        writer.run(context.seed, TWO_LOG_STEP, 1)
-    writer.close()
-    kills = [*chain(*faults_by_file(calls, (*WRITES, *SYNCS), directory, KILL))]
-    for kill in kills:
-        write_tree(before, directory)
-        writer = context.start_worker()
-        kill.attach(writer)
-        writer.open(directory)
-        with kill.armed(directory):
-            writer.send("run", context.seed, TWO_LOG_STEP, 1)
-            replies = writer.drain()
-        writer.close()
-        at = f"killed at {kill.hit or 'the end'} during a commit to two logs"
-        minimum = last_step(replies, "ack", TWO_LOG_STEP - 1)
-        expect_stored(context, directory, minimum, TWO_LOG_STEP, at)
-    if not any(kill.hit for kill in kills):
+    """Kill the writer at each write and each sync of each shape of commit."""
+    require_strace()
+    directory = context.make_fast_directory("sweep")
+    # A server is killed faster than it shuts down.
+    has_server = bool(context.backend.server)
+    reader = Reopener(context, directory, context.seed, max(_SHAPES), isolated=has_server)
+    unreached = set(_SHAPES)
+    for step, before, calls in _trace_shapes(context, directory):
+        for kill in chain(*faults_by_file(calls, (*WRITES, *SYNCS), directory, KILL)):
+            write_tree(before, directory)
+            writer = context.start_worker()
+            kill.attach(writer)
+            writer.open(directory)
+            with kill.armed(directory):
+                writer.send("run", context.seed, step, 1)
+                replies = writer.drain()
+            writer.close()
+            when = f"killed at {kill.hit or 'the end'} during a commit that {_SHAPES[step]}"
+            expect_step(reader.reopen(), last_step(replies, "ack", step - 1), step, when)
+            reader.close()
+            if kill.hit:
+                unreached.discard(step)
+    if unreached:
         raise NotVerifiable("a commit makes no call at which it could be killed")
+
+
+def _trace_shapes(
+    context: RuleContext, directory: Path
+) -> list[tuple[int, FileTree, Sequence[Syscall]]]:
+    """Return each step of `_SHAPES`, the files before it, and its calls in a new process."""
+    traces: list[tuple[int, FileTree, Sequence[Syscall]]] = []
+    writer = context.open_in_worker(directory)
+    context.require_files(directory, NotVerifiable)
+    for step in range(1, max(_SHAPES) + 1):
+        if step not in _SHAPES:
+            writer.run(context.seed, step, 1)
+            continue
+        writer.call("idle")  # Write the watermark, so that a truncation has to lower it.
+        writer.close()
+        before = read_tree(directory)
+        writer = context.open_in_worker(directory)
+        with trace_syscalls(writer, content=False) as calls:
+            writer.run(context.seed, step, 1)
+        traces.append((step, before, calls))
+    writer.close()
+    return traces
 
 
 def _kill_at_random(context: RuleContext, rounds: int) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,6 +24,7 @@ from mosaik.testing.storage.harness.crash_states import (
     CrashState,
     crash_states,
     harshest_states,
+    lost_page_states,
     prefix_states,
     sample_states,
 )
@@ -190,22 +191,30 @@ def power_loss_during_creation(context: RuleContext) -> None:
 def _check_points(
     context: RuleContext, run: Recording, points: Sequence[CrashPoint], count: int
 ) -> None:
-    rng = random.Random(context.seed)
     check_crash_states(context, run, prefix_states(points))
-    states = crash_states(points, rng)
-    check_crash_states(
-        context, run, states if context.thorough else sample_states(states, count, rng)
-    )
+    check_crash_states(context, run, _choose_states(context, points, count, holes=False))
 
 
 def _check_holes(
     context: RuleContext, run: Recording, points: Sequence[CrashPoint], count: int
 ) -> None:
-    rng = random.Random(context.seed)
-    all_states = crash_states(points, rng, holes=True)
-    torn = (crash for crash in all_states if crash.torn)
-    states = all_states if context.thorough else sample_states(torn, count, rng)
+    states = _choose_states(context, points, count, holes=True)
     check_crash_states(context, run, states, allow_refusal=True)
+
+
+def _choose_states(
+    context: RuleContext, points: Sequence[CrashPoint], count: int, *, holes: bool
+) -> Iterable[CrashState]:
+    """Return `count` states, of which up to a third lack just one page. A thorough run gets all."""
+    rng = random.Random(context.seed)
+    subsets = crash_states(points, rng, holes=holes)
+    pages = list(lost_page_states(points, holes=holes))
+    if context.thorough:
+        return chain(subsets, pages)
+    # Not spread over the points: only the few large commits have pages in their middle.
+    pages = rng.sample(pages, min(len(pages), count // 3))
+    candidates = (crash for crash in subsets if crash.torn or not holes)
+    return [*sample_states(candidates, count - len(pages), rng), *pages]
 
 
 def check_crash_states(
