@@ -41,8 +41,8 @@ from mosaik.storage.extras import driver_remedy
 from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.open import (
+    EngineWrapper,
     StoreFiles,
-    Wrap,
     make_store_directory,
     open_engine_store,
     translate_open_errors,
@@ -187,7 +187,7 @@ class EnginePlugin(Plugin[O]):
         options: O,
         data_dir: Path | None,
         peer: bytes,
-        wrap: Wrap | None = None,
+        wrapper: EngineWrapper | None = None,
     ) -> tuple[str, Callable[[str], EngineStore]]:
         """Return the key under which a store is shared, and the function that opens it under a key."""
         files, remote_watermark = self._files(url, data_dir), self.watermark_path(url, data_dir)
@@ -220,7 +220,7 @@ class EnginePlugin(Plugin[O]):
                     remote_watermark=remote_watermark,
                     is_engine_file=store_file_matcher(location.path, self.files),
                     place=EnginePlace(files.path, connect_at) if files else None,
-                    wrap=wrap,
+                    wrapper=wrapper,
                 )
 
         return key, open_
@@ -285,10 +285,16 @@ class EnginePlugin(Plugin[O]):
 
 
 def open_wrapped(
-    plugin: EnginePlugin[O], url: StorageURL, options: O, *, key: str, peer: bytes, wrap: Wrap
+    plugin: EnginePlugin[O],
+    url: StorageURL,
+    options: O,
+    *,
+    key: str,
+    peer: bytes,
+    wrapper: EngineWrapper,
 ) -> EngineStore:
     """Open the store at a complete URL with a wrapper around its engine, without sharing it."""
-    _, open_ = plugin._opener(url, options, None, peer, wrap)  # pyright: ignore[reportPrivateUsage]
+    _, open_ = plugin._opener(url, options, None, peer, wrapper)  # pyright: ignore[reportPrivateUsage]
     return open_(key)
 
 

@@ -5,23 +5,23 @@ Theory of operation
 An instance stands for a URL, and is opened in one of three ways:
 
 - If no method is overridden (`is_native`), mosaik opens the URL and calls the backend's `Engine` directly.
-- If only `write` is overridden, it does the same, and passes each commit through that method
-  (`mosaik.storage.adapter.observed`). The files are the same.
+- If neither `read` nor `state` is overridden, it does the same, but passes the opening, each commit and
+  the closing through the other three methods (`mosaik.storage.adapter.observed`). The files are the same.
 - Any other subclass, a wrapper, or a direct caller may store bytes of its own. The five methods keep
   these opaque entries and the state record in the engine, under reserved log keys. That is another
   layout, and each layout is refused where the other is expected.
 """
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import Any, ClassVar, Final, TypeGuard
+from typing import Any, ClassVar, Final, Protocol, TypeGuard
 
 from mosaik._system.descriptors import track_files
 from mosaik._system.fs import make_directory
-from mosaik.errors import ConfigError, StorageClosed, StorageMismatch
+from mosaik.errors import ConfigError, StorageClosed, StorageMismatch, StorageUnavailable
 from mosaik.storage.adapter.engine import WINDOW
 from mosaik.storage.engine import Change, Engine, Location
 from mosaik.storage.plugin import EnginePlugin, require_driver
@@ -36,6 +36,14 @@ _STATE_KEY: Final = ADAPTED_PREFIX + b"\xff" * 8
 _ALL: Final = 1 << 62
 
 
+class NativeCalls(Protocol):
+    """What the methods of a `LogStore` do while mosaik uses it in the layout of its URL."""
+
+    def on_open(self) -> None: ...
+    def on_write(self, batch: Batch[Any]) -> None: ...
+    def on_close(self) -> None: ...
+
+
 class LogStore(Storage[C_contra]):
     """An implementation of `Storage` on an `Engine`. ``url`` names the same store."""
 
@@ -46,6 +54,7 @@ class LogStore(Storage[C_contra]):
     def __init__(self, url: StorageURL) -> None:
         self.url: Final = url
         self._engine: Engine | None = None
+        self._native_calls: NativeCalls | None = None
         self._resources = ExitStack()
         if url.query:
             read_options(url, self.plugin.options)
@@ -66,19 +75,23 @@ class LogStore(Storage[C_contra]):
         return read_options(self.url, self.plugin.options)
 
     def open(self) -> None:
-        """Lock and open the store for direct calls, and create it if it does not exist.
+        """Lock and open the store, and create it if it does not exist.
 
         Raises:
-            StorageMismatch: The store was written through its URL.
+            StorageMismatch: The store was written through its URL, and is now opened directly, by a
+                wrapper, or by a subclass that overrides `read` or `state`.
             StorageLocked, StorageUnavailable: As for `open_storage`.
         """
+        if self._native_calls is not None:
+            self._native_calls.on_open()
+            return
         with ExitStack() as resources:
             engine = self._connect(resources)
             engine.sync()
             if engine.meta(STORE_KEY) is not None:
                 raise StorageMismatch(
                     f"this store was written through its URL or a plain {self.plugin.scheme} store class. "
-                    "A wrapper, or a subclass that overrides more than write(), uses another layout; "
+                    "A wrapper, or a subclass that overrides read() or state(), uses another layout; "
                     "give it a new path and move the log with `mosaik log copy`",
                     url=self.url.text(),
                 )
@@ -109,16 +122,15 @@ class LogStore(Storage[C_contra]):
     def write(self, batch: Batch[C_contra]) -> None:
         """Apply a batch in one transaction, which a durable store syncs.
 
-        To observe a store's writes, override only this method and pass the same batch on. Such a
-        subclass opens the data of its base class.
+        To observe a store's writes, override this method and pass the same batch on. A subclass
+        opens the data of its base class unless it overrides `read` or `state`.
 
         Raises:
             StorageFull: There is no space, and nothing was written.
             StorageClosed: The store is not open.
         """
-        owner, commit = vars(batch).get("commit", (None, None))
-        if owner is self:
-            commit()
+        if self._native_calls is not None:
+            self._native_calls.on_write(batch)
             return
         deletions = [
             self._deletion(*window, batch.delete)
@@ -133,6 +145,8 @@ class LogStore(Storage[C_contra]):
 
     def close(self) -> None:
         """Close the database and release the lock. Closing twice has no effect."""
+        if self._native_calls is not None:
+            self._native_calls.on_close()
         self._engine = None
         self._resources.close()
 
@@ -149,6 +163,12 @@ class LogStore(Storage[C_contra]):
         return engine
 
     def _require_open(self) -> Engine:
+        if self._native_calls is not None:
+            raise StorageUnavailable(
+                f"{type(self).__qualname__} has the layout of its base class, which read() and state() "
+                "cannot show. To use them, override read() too, and give the store a new path",
+                url=self.url.text(),
+            )
         if self._engine is None:
             raise StorageClosed("the store is not open; call open() first", url=self.url.text())
         return self._engine
@@ -181,12 +201,16 @@ def plugin_of(cls: type[LogStore]) -> EnginePlugin[Any]:
     return plugin
 
 
-def is_native(store: object, *, except_for: str = "") -> TypeGuard[LogStore]:
-    """Return True for a built-in store in which no method is overridden. Its URL opens it."""
+def redirect(store: LogStore, calls: NativeCalls | None) -> None:
+    """Have the methods of the base class use ``calls``, or with None their own layout again."""
+    store._native_calls = calls  # pyright: ignore[reportPrivateUsage]
+
+
+def is_native(store: object, methods: Iterable[str] = METHODS) -> TypeGuard[LogStore]:
+    """Return True for a built-in store that overrides none of these methods."""
     return LogStore in type(store).__mro__ and all(
         getattr(getattr(store, name), "__func__", None) is getattr(LogStore, name)
-        for name in METHODS
-        if name != except_for
+        for name in methods
     )
 
 

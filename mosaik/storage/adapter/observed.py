@@ -1,91 +1,136 @@
-"""Showing the commits of a built-in store to a subclass that overrides only ``write``.
+"""Calling ``open``, ``write`` and ``close`` of a subclass of a built-in store that overrides no read.
 
 Theory of operation
 -------------------
 Such a subclass cannot change what is read back, so it can keep the layout of its base class. The
-backend's engine is opened as usual, and `ObservedEngine` describes each commit as a `Batch`. The batch
-carries the commit, which `LogStore.write` runs when the subclass passes the batch on.
+backend's engine is used as usual, but `ObservedEngine` leaves three steps to the store: connecting,
+each commit, which it describes as a `Batch`, and closing. `LogStore` runs a step when the subclass
+calls ``super()``. As for any `Storage`, the calls come from one thread, while the lock is held.
 
-The subclass cannot misreport the outcome. A commit that it skips or that fails is an error, whatever
-``write`` returns, and a commit that succeeded is never reported as refused.
+The subclass cannot misreport the outcome. A step that fails is an error, whatever the method returns,
+and a commit that succeeded is never reported as refused. To skip connecting or a commit is an error
+too, and the engine is closed in any case.
 """
 
 import struct
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
-from mosaik.errors import StorageClosed, StorageUnavailable
+from mosaik.errors import MosaikError, StorageUnavailable
 from mosaik.primitives.entry import Corruption
+from mosaik.storage.adapter.builtin import LogStore, redirect
 from mosaik.storage.adapter.commands import CommandSource
-from mosaik.storage.adapter.thread import StoreMethodError
+from mosaik.storage.adapter.thread import StoreMethodError, StoreThread
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Engine
-from mosaik.storage.protocol import Batch, Storage
-from mosaik.storage.store.fork_safety import close_engine
+from mosaik.storage.protocol import Batch
+from mosaik.storage.store.fork_safety import close_engine, register_engine
 from mosaik.storage.store.format.segments import split_segment
 
 _LAST_INDEX: Final = (1 << 63) - 1
 
 
-class _Commit:
-    """A commit that runs at most once, because a failed sync must not be retried."""
+class _Step:
+    """An action that runs at most once, because a failed sync must not be retried."""
 
-    def __init__(self, engine: Engine, changes: Sequence[Change]) -> None:
-        self._engine = engine
-        self._changes = changes
+    def __init__(self, action: Callable[[], None]) -> None:
+        self._action = action
         self.succeeded = False
-        self.error: BaseException | None = None
+        self._error: BaseException | None = None
 
     def run(self) -> None:
-        if self.error is not None:
-            raise self.error
+        if self._error is not None:
+            raise self._error
         if not self.succeeded:
             try:
-                self._engine.commit(self._changes)
+                self._action()
             except BaseException as error:
-                self.error = error
+                self._error = error
                 raise
             self.succeeded = True
 
+    @contextmanager
+    def reporting_failure(self) -> Generator[None]:
+        """Raise the action's own error after the block, whatever the subclass made of it."""
+        try:
+            yield
+        except Exception:
+            if self._error is None:
+                raise
+        if self._error is not None:
+            raise self._error
+
 
 class ObservedEngine(CommandSource):
-    """An `Engine` that commits to another through the ``write`` of a store. Call `wrap` first."""
+    """An `Engine` that uses another through the methods of a store. It is also their `NativeCalls`."""
 
     _inner: Engine
+    _thread: StoreThread
+    _opening: _Step
 
-    def __init__(self, store: Storage[Any]) -> None:
+    def __init__(self, store: LogStore) -> None:
         super().__init__(store)
         self._store = store
+        self._name = type(store).__qualname__
+        self._url = store.url.text()
+        self._resources = ExitStack()
+        self._closing = _Step(lambda: close_engine(self._inner))
+        self._pending: tuple[Batch, _Step] | None = None
 
-    def wrap(self, inner: Engine, is_encrypted: bool) -> Engine:
-        self._inner = inner
-        self.is_encrypted = is_encrypted
-        return self
+    def connect(self, connect: Callable[[], Engine]) -> Engine:
+        def open_inner() -> None:
+            self._inner = register_engine(connect())
+
+        self._opening = _Step(open_inner)
+        with ExitStack() as resources:
+            redirect(self._store, self)
+            resources.callback(redirect, self._store, None)
+            resources.callback(self.on_close)
+            with self._opening.reporting_failure():
+                self._thread = StoreThread(self._store, self._url)
+                resources.callback(self._thread.close)
+            if not self._opening.succeeded:
+                problem = f"{self._name}.open() must call super().open()"
+                raise StorageUnavailable(problem, url=self._url)
+            self._resources = resources.pop_all()
+        return self._inner
+
+    def on_open(self) -> None:
+        self._opening.run()
+
+    def on_write(self, batch: Batch[Any]) -> None:
+        pending = self._pending
+        if pending is None or pending[0] is not batch:
+            raise self._batch_not_passed()
+        pending[1].run()
+
+    def on_close(self) -> None:
+        if self._opening.succeeded:
+            self._closing.run()
 
     def commit(self, changes: Sequence[Change]) -> None:
-        name = type(self._store).__qualname__
         batch = self._batch_of(changes)
-        commit = _Commit(self._inner, changes)
-        vars(batch)["commit"] = (self._store, commit.run)
+        commit = _Step(lambda: self._inner.commit(changes))
+        self._pending = batch, commit
         try:
-            self._store.write(batch)
-        except Exception as error:  # the application's method may raise anything
+            with commit.reporting_failure():
+                self._thread.write(batch)
+        except MosaikError as error:
             if commit.succeeded:
-                raise StoreMethodError(f"{name}.write() raised {error!r}") from error
-            # The base class raises `StorageClosed` for any other batch, which is explained below.
-            if commit.error is None and not isinstance(error, StorageClosed):
-                raise
+                raise StoreMethodError(f"{self._name}.write() raised {error!r}") from error
+            raise
         finally:
-            del vars(batch)["commit"]
-        if commit.error is not None:
-            raise commit.error
+            self._pending = None
         if not commit.succeeded:
-            raise StorageUnavailable(
-                f"{name}.write() must pass the batch that it receives to super().write(). To change "
-                "batches or to read the store, override read() too",
-                url=self.describe().url,
-            )
+            raise self._batch_not_passed()
+
+    def _batch_not_passed(self) -> StorageUnavailable:
+        return StorageUnavailable(
+            f"{self._name}.write() must pass the batch that it receives to super().write(). To change "
+            "batches or to read the store, override read() too",
+            url=self._url,
+        )
 
     def sync(self) -> None:
         self._inner.sync()
@@ -106,7 +151,7 @@ class ObservedEngine(CommandSource):
         return self._inner.describe()
 
     def close(self) -> None:
-        close_engine(self._inner)
+        self._resources.close()
 
     def _batch_of(self, changes: Sequence[Change]) -> Batch:
         entries = [

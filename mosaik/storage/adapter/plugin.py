@@ -270,14 +270,15 @@ def _has_native_layout(store: AnyStorage) -> TypeGuard[LogStore]:
     """Return True if the store's files are those that its backend's URL opens. Blocks."""
     if is_native(store):
         return True
-    if not is_native(store, except_for="write"):
+    if not is_native(store, ("read", "state")):
         return False
     with _typed_errors(store, instance_url(store)):
         path = path_of(store)
         adapted = _sidecars_of(store)
         if path is None or adapted is None:
             return False
-        # Data in the adapter's layout stays in it. In 0.9.0, every subclass wrote that one.
+        # Data in the adapter's layout stays in it. In 0.9.0, every subclass wrote that one, and
+        # in 0.10.0 one that overrode `open` or `close`.
         native = SidecarFiles.of(path.resolve(), store.plugin.layout)
         return native.watermark.exists() or not adapted.exists
 
@@ -285,7 +286,7 @@ def _has_native_layout(store: AnyStorage) -> TypeGuard[LogStore]:
 def _open_observed(store: LogStore, key: str, peer: bytes) -> EngineStore:
     engine = ObservedEngine(store)
     opened = open_wrapped(
-        store.plugin, store.url, store.options, key=key, peer=peer, wrap=engine.wrap
+        store.plugin, store.url, store.options, key=key, peer=peer, wrapper=engine
     )
     engine.decoders = opened.decoders
     return opened

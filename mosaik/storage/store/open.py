@@ -21,7 +21,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from glob import escape
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from mosaik._system.descriptors import track_files
 from mosaik._system.file_lock import FileLock, LockHeld
@@ -49,8 +49,16 @@ from mosaik.storage.url import StorageURL
 #: this process can never use these stores.
 _inherited_locks: Final[set[Path]] = set()
 
-#: Returns a wrapper of an engine. The second argument is True if the data reaches it encrypted.
-Wrap = Callable[[Engine, bool], Engine]
+
+class EngineWrapper(Engine, Protocol):
+    """An `Engine` that stands in front of another from its opening on, and closes it."""
+
+    #: Set by the framework. True if the data reaches the wrapper encrypted.
+    is_encrypted: bool
+
+    def connect(self, connect: Callable[[], Engine]) -> Engine:
+        """Open the inner engine with this function, and return it."""
+        ...
 
 
 class StoreLock(FileLock):
@@ -207,7 +215,7 @@ def open_engine_store(
     remote_watermark: Path | None = None,
     is_engine_file: Callable[[Path], bool] = lambda _: False,
     place: EnginePlace | None = None,
-    wrap: Wrap | None = None,
+    wrapper: EngineWrapper | None = None,
 ) -> EngineStore:
     """Open an `EngineStore` without sharing it in this process.
 
@@ -223,12 +231,14 @@ def open_engine_store(
         lock = StoreLock(sidecars.lock) if sidecars is not None else None
         if lock is not None:
             held.callback(lock.release)
-        engine = register_engine(connect())
-        undo.callback(close_engine, engine)
+        engine = register_engine(wrapper.connect(connect) if wrapper else connect())
+        inner = wrapper or engine
+        undo.callback(close_engine, inner)
         sync_failure = _sync(engine, mark, url)
         is_new = sync_failure.is_untrusted and engine.meta(STORE_KEY) is None
         keys = keys_for(engine, url)
-        inner = wrap(engine, bool(keys)) if wrap else engine
+        if wrapper is not None:
+            wrapper.is_encrypted = bool(keys)
         readable = EncryptedEngine(inner, keys, peer, url) if keys else inner
         watermark: Watermark | None
         if remote_watermark is not None and isinstance(engine, HasEpoch):

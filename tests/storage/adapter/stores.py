@@ -84,7 +84,7 @@ class CountingLmdb(LmdbLogStore):
 
 
 class AdaptedLmdb(CountingLmdb):
-    """Overrides more than `write`, so that mosaik uses all its `Storage` methods."""
+    """Overrides a read, so that mosaik uses all its `Storage` methods."""
 
     def state(self) -> bytes | None:
         return super().state()

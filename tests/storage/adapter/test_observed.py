@@ -1,6 +1,7 @@
-"""A subclass of a built-in store that overrides only `write`."""
+"""A subclass of a built-in store that overrides `open`, `write` or `close`."""
 
 import errno
+import threading
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
@@ -8,7 +9,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik.errors import ConfigError, StorageFull, StorageMismatch, StoragePoisoned
+from mosaik.errors import (
+    ConfigError,
+    StorageFull,
+    StorageMismatch,
+    StoragePoisoned,
+    StorageUnavailable,
+)
 from mosaik.primitives.encryption import EncryptionKey, using_keys
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Batch, SqliteLogStore, open_existing, open_storage
@@ -32,6 +39,80 @@ class Observer(SqliteLogStore[str]):
         self.hook(super().write, batch)
 
 
+class Traced(SqliteLogStore[str]):
+    """Records each call, and whether the database is open after it."""
+
+    def open(self) -> None:
+        super().open()
+        self.calls: list[tuple[str, bool]] = []
+        self.thread = threading.current_thread()
+        self.record("open")
+
+    def write(self, batch: Batch[str]) -> None:
+        super().write(batch)
+        self.record("write")
+
+    def close(self) -> None:
+        super().close()
+        self.record("close")
+
+    def record(self, method: str) -> None:
+        assert threading.current_thread() is self.thread
+        self.calls.append((method, Path(f"{self.path}-wal").exists()))
+
+
+@pytest.mark.parametrize("key_count", [0, 1])
+def test_open_and_close_surround_the_data_of_the_base_class(tmp_path: Path, key_count: int) -> None:
+    plain = SqliteLogStore(tmp_path / "log")
+    traced = Traced(tmp_path / "log")
+    with using_keys((EncryptionKey.generate(),) * key_count):
+        assert [append(each, 1) for each in (traced, plain, traced, plain)] == [1, 2, 3, 4]
+    assert traced.calls == [("open", True), ("write", True), ("close", False)]
+    assert not traced.thread.is_alive()
+
+
+def test_close_is_called_if_the_opened_store_is_refused(tmp_path: Path) -> None:
+    traced = Traced(tmp_path / "log")
+    append(traced, 1)
+    with pytest.raises(StorageMismatch):
+        open_storage(traced, peer=bytes(32))
+    assert traced.calls == [("open", True), ("close", False)]
+
+
+class SkipsOpen(SqliteLogStore[str]):
+    def open(self) -> None: ...
+
+
+class ReadsInOpen(SqliteLogStore[str]):
+    def open(self) -> None:
+        super().open()
+        self.state()
+
+
+class FailsBeforeClose(SqliteLogStore[str]):
+    def close(self) -> None:
+        raise KeyError
+
+
+@pytest.mark.parametrize(
+    ("cls", "message"),
+    [
+        (SkipsOpen, r"must call super\(\).open\(\)"),
+        (ReadsInOpen, r"override read\(\) too"),
+        (FailsBeforeClose, r"close\(\) raised KeyError"),
+    ],
+)
+def test_faulty_override_is_reported_and_leaves_the_store_closed(
+    tmp_path: Path, cls: type[SqliteLogStore[str]], message: str
+) -> None:
+    plain = SqliteLogStore(tmp_path / "log")
+    append(plain, 1)
+    with pytest.raises(StorageUnavailable, match=message):
+        open_storage(cls(tmp_path / "log"), peer=PEER).close()
+    assert not (tmp_path / "log-wal").exists()
+    assert append(plain, 1) == 2
+
+
 def test_subclass_base_class_and_tools_open_the_same_data(tmp_path: Path) -> None:
     plain = SqliteLogStore(tmp_path / "log")
     observer = Observer(tmp_path / "log")
@@ -50,6 +131,7 @@ def test_store_in_the_adapters_layout_keeps_it(tmp_path: Path) -> None:
     with pytest.raises(StorageMismatch, match="another layout"):
         append(SqliteLogStore(tmp_path / "log"), 1)
     assert append(Observer(tmp_path / "log"), 1) == 3
+    assert append(Traced(tmp_path / "log"), 1) == 4
 
 
 def test_batches_describe_truncation_and_pruning(tmp_path: Path) -> None:
