@@ -95,15 +95,24 @@ def check(
     With --postgres, the stores share one server. Write a URL such as
     'mine://postgres:{password}@{host}:{port}/postgres?name={name}'.
 
+    A URL such as s3://bucket/prefix runs the rules for snapshot stores, below that prefix. Such a store
+    is durable if the server syncs, which no client can verify.
+
     Existing stores are never touched. Stores outside {dir} are not removed, and their names start
     with "kit", so use a dedicated database on a server.
 
     Exits with status 1 if the backend fails, and 7 if a guarantee that it declares is neither
     verified nor waived. That includes one whose rules --quick or --only left out.
     """
+    from mosaik.cli.storage.check_bucket import check_bucket
     from mosaik.testing import postgres_server
     from mosaik.testing.storage import BackendOnServer, BackendUnderTest, Guarantee, check_backend
 
+    if url.partition("://")[0] == "s3":
+        if any((only, server, postgres, quick, waive, seed, thorough)):
+            raise ConfigError("the check of a snapshot store takes no option but --json")
+        check_bucket(url, as_json=as_json)
+        return
     if unknown := set(waive) - set(Guarantee):
         raise ConfigError(f"unknown guarantee {min(unknown)}; choose from {', '.join(Guarantee)}")
     if _CLASS.fullmatch(url):

@@ -10,6 +10,7 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
+from mosaik._system.shortage import is_shortage
 from mosaik._util.loops import run_in_thread
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
 from mosaik.primitives.encryption import Keys
@@ -23,6 +24,8 @@ log = logging.getLogger("mosaik.storage")
 
 #: A file ends with a checksum of everything before it, of this many bytes.
 _ENDING = 16
+#: A listed file that cannot be read in this many checks in a row counts as corrupt.
+_MAX_FAILED_CHECKS = 3
 
 
 def shared_marker(group: bytes, peer: bytes) -> str:
@@ -52,6 +55,7 @@ class SnapshotArchive:
         self._warned: set[str] = set()
         #: The endings of the files that are known to have been intact.
         self._endings: dict[str, bytes] = {}
+        self._failed_checks = 0
 
     async def apply_keys(self, needed: SnapshotRef | None) -> None:
         """Raise `StorageMismatch` if a snapshot's key is missing. Rewrite all that have a previous key."""
@@ -125,11 +129,15 @@ class SnapshotArchive:
         await self._scan(ref.name, ref)
 
     async def find_fault(
-        self, ref: SnapshotRef, *, thorough: bool = False
+        self, ref: SnapshotRef, *, thorough: bool = False, is_replaceable: bool = False
     ) -> InvalidSnapshot | SnapshotUnavailable | None:
         """Return why a snapshot is lost, or None if it is there. An outage of the store raises.
 
         Unless ``thorough``, a file that was intact before is read in full only if its ending has changed.
+
+        MinIO lists a corrupt object, and answers a read as if it were busy. So a snapshot that
+        ``is_replaceable`` is also lost if it stays unreadable. That is reported once until one can be
+        read again, because new snapshots do not help a store that refuses all reads.
         """
         ending = b""
         with suppress(InvalidSnapshot, SnapshotUnavailable):
@@ -142,9 +150,15 @@ class SnapshotArchive:
         except InvalidSnapshot as error:
             return error
         except SnapshotUnavailable as error:
-            if ref.name in await self.watch.wait(self.store.names(self._prefix)):
-                raise
-            return error
+            if ref.name not in await self.watch.wait(self.store.names(self._prefix)):
+                return error
+            if is_replaceable and not is_shortage(error):
+                self._failed_checks += 1
+                if self._failed_checks == _MAX_FAILED_CHECKS:
+                    return error
+            raise
+        if is_replaceable:
+            self._failed_checks = 0
         if ending:
             self._endings[ref.name] = ending
         return None

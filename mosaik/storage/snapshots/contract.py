@@ -28,7 +28,7 @@ class SnapshotStore(Protocol):
 
     @property
     def durable(self) -> bool:
-        """True if an object survives a crash once `put` has returned."""
+        """True if an object survives a crash once `put` has returned; on a server, if that syncs."""
         ...
 
     async def put(self, name: str, blocks: AsyncIterable[bytes]) -> None:

@@ -48,7 +48,8 @@ class _Options(msgspec.Struct, frozen=True, kw_only=True):
 class S3SnapshotStore:
     """A `SnapshotStore` with one object per snapshot. Create it with `open_snapshot_store`.
 
-    It needs neither ordered listings nor conditional writes, which some servers lack.
+    It needs neither ordered listings nor conditional writes, which some servers lack. It is durable if
+    the server syncs an object before it acknowledges it, which a client cannot see.
     """
 
     def __init__(self, url: StorageURL) -> None:
@@ -86,7 +87,7 @@ class S3SnapshotStore:
 
     async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
         client, action = await self._connect(name), f"read snapshot {name}"
-        with self._translate_errors(action):
+        with self._translate_errors(action, ". If those are right, the object may be corrupt"):
             if offset and offset >= (await client.head_async(name))["size"]:
                 return
             response, skip = await _request(client, name, offset)
@@ -163,7 +164,7 @@ class S3SnapshotStore:
         )
 
     @contextmanager
-    def _translate_errors(self, action: str) -> Generator[None]:
+    def _translate_errors(self, action: str, hint: str = "") -> Generator[None]:
         # The original error is not chained, because a server's response may quote credentials.
         try:
             yield
@@ -178,7 +179,7 @@ class S3SnapshotStore:
                     f"cannot {action}: {reason}. Free some space", url=self.url
                 ) from None
             raise SnapshotUnavailable(
-                f"cannot {action}: {reason}. Check the endpoint, the bucket and the credentials",
+                f"cannot {action}: {reason}. Check the endpoint, the bucket and the credentials{hint}",
                 url=self.url,
             ) from None
 

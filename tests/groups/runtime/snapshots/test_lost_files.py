@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from mosaik import GroupTerminated, SnapshotPolicy
-from mosaik.errors import InvalidSnapshot
+from mosaik.errors import InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.bonds.wire import SnapshotAvailable, SnapshotRequest
 from mosaik.groups.runtime.log import repair_fetch
-from mosaik.groups.runtime.snapshots import contents, transfer
+from mosaik.groups.runtime.snapshots import contents, restore, transfer
 from mosaik.storage import Store
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.runtime.log.test_repair import Engine, Site
 from tests.groups.runtime.snapshots.harness import ONE, VALUE, corrupt
 from tests.groups.runtime.snapshots.members import Member, Members, count_and_prune
@@ -101,6 +104,53 @@ async def test_search_gives_up_if_peers_have_only_a_newer_layout(
     with pytest.raises(GroupTerminated, match="upgrade mosaik"):
         await new.start().when().online()
     assert len(leader.messages(SnapshotRequest)) <= 4
+
+
+class RefusesReads(FileSnapshotStore):
+    """Like MinIO with a corrupt object, it lists some files but fails every read of them."""
+
+    def __init__(self, member: Member) -> None:
+        super().__init__(member.directory / "snapshots")
+        self.refuses: Callable[[str], bool] = lambda _: False
+        member.policy["store"] = self
+
+    async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        if self.refuses(name):
+            raise SnapshotUnavailable("503 SlowDownRead")
+        async with aclosing(super().get(name, offset)) as blocks:
+            async for block in blocks:
+                yield block
+
+
+@pytest.mark.slow
+async def test_unreadable_snapshot_is_reported_and_replaced_from_peer(
+    members: Members, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(restore, "_READ_PAUSES", (0.01,))
+    leader, other, victim = await members.form(3)
+    index = await count_and_prune(leader, other, victim)
+    await victim.group.close()
+    (file,) = victim.files
+    RefusesReads(victim).refuses = lambda name: name == file.name
+    victim.start()
+    assert await victim.value() == 10
+    assert f"the snapshot at index {index} is unusable: 503" in caplog.text
+
+
+async def test_running_member_replaces_unreadable_snapshot_only_once(members: Members) -> None:
+    member = await members.add()
+    store = RefusesReads(member)
+    await member.start().when().online()
+    await count_and_prune(member)
+    (file,) = member.files
+    store.refuses = lambda _: True
+    await until(lambda: len(member.files) == 2)
+    await asyncio.sleep(10)  # Five more checks, on the virtual clock.
+    assert len(member.files) == 2
+    await member.group.close()
+    store.refuses = lambda name: name == file.name
+    member.start()
+    assert await member.value() == 10
 
 
 class Faulty:

@@ -1,0 +1,105 @@
+"""``mosaik storage check s3://...``: run the rules for snapshot stores on a bucket."""
+
+import inspect
+import json
+from collections.abc import Generator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+from uuid import uuid4
+
+import click
+import msgspec
+
+from mosaik.cli.output import print_lines, progress_bar
+from mosaik.errors import StorageError
+from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
+from mosaik.storage.url import StorageURL
+from mosaik.testing.storage import (
+    GuaranteeVerdict,
+    RuleOutcome,
+    RuleViolation,
+    SnapshotStoreConformance,
+)
+
+#: No reply of an S3 server shows whether an object has reached its disk.
+_DURABLE: Final = "if the server syncs"
+
+
+class _Result(NamedTuple):
+    rule: str
+    statement: str
+    outcome: RuleOutcome
+    detail: str = ""
+
+
+class _Bucket(SnapshotStoreConformance):
+    """The rules, each of which gets a new prefix below a URL."""
+
+    def __init__(self, url: StorageURL) -> None:
+        self._url = url
+
+    def open_store(self, directory: Path) -> SnapshotStore:
+        url = msgspec.structs.replace(self._url, path=f"{self._url.path.rstrip('/')}/{directory}")
+        return open_snapshot_store(url.text(password=True), data_dir=None)
+
+    def check(self, name: str) -> _Result:
+        """Run one rule, and delete its objects. Raise if the bucket cannot be listed."""
+        test = getattr(self, f"test_{name}")
+        prefix = Path(f"kit{uuid4().hex}")
+        result = _Result(name, inspect.getdoc(test) or "", RuleOutcome.PASSED)
+        self._run(prefix, _delete_all)  # A wrong address or secret is no fault of the server.
+        try:
+            test(prefix)
+        except (RuleViolation, StorageError) as error:
+            return result._replace(outcome=RuleOutcome.FAILED, detail=str(error))
+        finally:
+            with suppress(StorageError):
+                self._run(prefix, _delete_all)
+        return result
+
+
+async def _delete_all(store: SnapshotStore) -> None:
+    for name in await store.names(""):
+        await store.delete(name)
+
+
+def check_bucket(url: str, *, as_json: bool) -> None:
+    """Print the report card of an S3 server, and exit with status 1 if a rule fails."""
+    public_url = open_snapshot_store(url, data_dir=None).url
+    bucket = _Bucket(StorageURL.parse(url))
+    tests = [name for name in vars(SnapshotStoreConformance) if name.startswith("test_")]
+    results: list[_Result] = []
+    with progress_bar("checking", len(tests), "rules") as count:
+        for name in tests:
+            results.append(bucket.check(name.removeprefix("test_")))
+            count(1)
+    passed = all(each.outcome is RuleOutcome.PASSED for each in results)
+    verdict = GuaranteeVerdict.VERIFIED if passed else GuaranteeVerdict.FAILED
+    if as_json:
+        card = {
+            "url": public_url,
+            "results": [each._asdict() for each in results],
+            "verdicts": {"functional": verdict, "durable": _DURABLE},
+            "passed": passed,
+        }
+        click.echo(json.dumps(card, indent=2))
+    else:
+        print_lines(_lines(public_url, verdict, results))
+    if not passed:
+        raise click.exceptions.Exit(1)
+
+
+def _lines(url: str, verdict: GuaranteeVerdict, results: list[_Result]) -> Generator[str]:
+    failed = [each for each in results if each.outcome is RuleOutcome.FAILED]
+    yield f"{url} · snapshot store"
+    yield ""
+    yield f"{'functional':<22}{verdict:<14}{len(results) - len(failed)} of {len(results)} passed"
+    yield f"{'durable':<22}{_DURABLE}"
+    for each in failed:
+        yield ""
+        yield f"failed: {each.statement}"
+        yield f"  {each.detail}"
+    yield ""
+    yield "mosaik cannot see whether the server syncs an object before it acknowledges it."
+    yield "Check the server's documentation and settings: the log is pruned on that reply."
