@@ -217,6 +217,70 @@ tests:
               summary: "The command of a timer keeps failing in a group on a"
               description: "`mosaik timer list` shows the timer, and the leader's log has the traceback."
 
+  - name: MosaikTasksFailed
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="task_failed",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="task_failed",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikTasksFailed
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: task_failed, severity: warning}
+            exp_annotations:
+              summary: "Tasks have failed and are set aside in a group on a"
+              description: "See `mosaik task list --failed`. Remove the cause, and retry or cancel them."
+
+  - name: MosaikPeriodicTaskFailing
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="periodic_task_failed",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="periodic_task_failed",severity="warning"}'
+        values: 0+0x38 1 1 0+0x59
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikPeriodicTaskFailing
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: periodic_task_failed, severity: warning}
+            exp_annotations:
+              summary: "The last run of a periodic task failed in a group on a"
+              description: "`mosaik status` names the task, and the leader's log has the traceback."
+
+  - name: MosaikTasksHeld
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="tasks_held",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="tasks_held",severity="warning"}'
+        values: 0+0x38 1 1 0+0x59
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikTasksHeld
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: tasks_held, severity: warning}
+            exp_annotations:
+              summary: "A restored group on a runs no tasks"
+              description: "Check `mosaik task list`, and run `mosaik task release` unless this is a copy for testing."
+
+  - name: MosaikTasksPilingUp
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="task_unknown",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="task_unknown",severity="warning"}'
+        values: 0+0x38 1 1 0+0x59
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MosaikTasksPilingUp
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: task_unknown, severity: warning}
+            exp_annotations:
+              summary: "Tasks pile up in a group on a"
+              description: "`mosaik status` says why, and `mosaik task list` shows them."
+
   - name: MosaikOldKeyInUse
     interval: 15s
     input_series:

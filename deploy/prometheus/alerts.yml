@@ -116,6 +116,41 @@ groups:
           summary: "The command of a timer keeps failing in a group on {{ $labels.instance }}"
           description: "`mosaik timer list` shows the timer, and the leader's log has the traceback."
 
+      - alert: MosaikTasksFailed
+        expr: mosaik_problems{code="task_failed"} > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Tasks have failed and are set aside in a group on {{ $labels.instance }}"
+          description: "See `mosaik task list --failed`. Remove the cause, and retry or cancel them."
+
+      - alert: MosaikPeriodicTaskFailing
+        expr: mosaik_problems{code="periodic_task_failed"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last run of a periodic task failed in a group on {{ $labels.instance }}"
+          description: "`mosaik status` names the task, and the leader's log has the traceback."
+
+      - alert: MosaikTasksHeld
+        expr: mosaik_problems{code="tasks_held"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A restored group on {{ $labels.instance }} runs no tasks"
+          description: "Check `mosaik task list`, and run `mosaik task release` unless this is a copy for testing."
+
+      - alert: MosaikTasksPilingUp
+        expr: mosaik_problems{code=~"task_unknown|tasks_overdue|tasks_nearly_full"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Tasks pile up in a group on {{ $labels.instance }}"
+          description: "`mosaik status` says why, and `mosaik task list` shows them."
+
       - alert: MosaikOldKeyInUse
         expr: mosaik_problems{code="old_key_in_use"} > 0
         labels:

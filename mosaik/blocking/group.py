@@ -92,6 +92,16 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     upgrade = waits(aio.Group[C, Q, R].upgrade, write_failure, is_open_ended=True)
     timers = waits(aio.Group[C, Q, R].timers, query_failure)
     cancel_timer = waits(aio.Group[C, Q, R].cancel_timer, write_failure)
+    tasks = waits(aio.Group[C, Q, R].tasks, query_failure)
+    retry_task = waits(aio.Group[C, Q, R].retry_task, write_failure)
+    retry_failed_tasks = waits(
+        aio.Group[C, Q, R].retry_failed_tasks, write_failure, is_open_ended=True
+    )
+    cancel_task = waits(aio.Group[C, Q, R].cancel_task, write_failure)
+    cancel_failed_tasks = waits(
+        aio.Group[C, Q, R].cancel_failed_tasks, write_failure, is_open_ended=True
+    )
+    release_tasks = waits(aio.Group[C, Q, R].release_tasks, write_failure)
     replace_key = waits(aio.Group[C, Q, R].replace_key, write_failure)
     finish_key_rotation = waits(aio.Group[C, Q, R].finish_key_rotation, write_failure)
     reconfigure = waits(aio.Group[C, Q, R].reconfigure, write_failure)

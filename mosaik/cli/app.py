@@ -53,6 +53,7 @@ _COMMANDS: Final = {
     "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
     "storage": ("storage", "List and test storage backends."),
     "stream": ("cluster.stream", "List streams and print their items."),
+    "task": ("cluster.tasks", "List, retry, cancel and release the tasks of a Machine."),
     "ticket": ("ticket", "Issue, inspect and verify tickets (node credentials)."),
     "timer": ("cluster.timers", "List and cancel the timers of a Machine."),
     "upgrade": ("cluster.administration", "Put a machine's additions or new version in force."),

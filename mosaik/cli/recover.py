@@ -125,6 +125,8 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool)
 
     The chosen store starts a new cluster with its node as the only voter. Every other store is reset, and
     its node rejoins as a new replica. If the command is interrupted, run it again.
+
+    The new cluster runs no task of a Machine until `mosaik task release`.
     """
     recovery = plan_from_bytes(file.read_bytes())
     redacted = StorageURL.parse(url).text()

@@ -66,7 +66,9 @@ from mosaik.groups.clients.operator_protocol import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
+from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
+from mosaik.groups.runtime.tasks import check_id
 from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines.machine.declarations.schedule import check_key
@@ -121,6 +123,7 @@ class Operator:
     * `UnknownMember`: no member has that id or address.
     * `PermissionDenied`: the credential is expired, revoked or insufficient.
     * `AdminDisabled`: the member sets ``[clients] allow_admin = false``.
+    * `VersionNotInForce`: the member runs an older release of mosaik, which lacks the request.
     * `Offline`: the group had no leader within the timeout. Nothing was changed.
     * `OutcomeUnknown`: the change was requested but not confirmed. Check `status` before repeating it.
 
@@ -298,7 +301,7 @@ class Operator:
             url: The new store's URL, or the name of a backend.
             data_dir: The node's data directory. It is created if necessary.
             new_cluster: Start a new cluster with this node as the only voter. Otherwise the node joins
-                the existing cluster as a new replica.
+                the existing cluster as a new replica. A new cluster holds its tasks until `release_tasks`.
             until: With ``new_cluster``, the index of the last entry to keep, or a time with a time zone.
                 Revoked credentials and retired keys stay so.
             groups: With ``new_cluster``, the hex ids of the groups to which it applies, or prefixes of
@@ -402,6 +405,31 @@ class Operator:
         """Remove a timer of a `Machine`, and return whether there was one; see `Group.cancel_timer`."""
         return await self._change(operations.CancelTimer(check_key(key)), bool)
 
+    async def tasks(self, limit: int = 20, *, failed: bool = False) -> list[TaskReport]:
+        """Return up to ``limit`` tasks of a `Machine`, or only ``failed`` ones; see `Group.tasks`."""
+        request = operations.ListTasks(check_limit(limit), bool(failed))
+        return await self._change(request, list[TaskReport])
+
+    async def retry_task(self, id: str) -> bool:
+        """Retry a failed task, and return whether there was one; see `Group.retry_task`."""
+        return bool(await self._change(operations.RetryTasks(check_id(id)), int))
+
+    async def retry_failed_tasks(self) -> int:
+        """Retry all failed tasks, and return their number; see `Group.retry_failed_tasks`."""
+        return await self._change(operations.RetryTasks(None), int)
+
+    async def cancel_task(self, id: str) -> bool:
+        """Cancel a task, and return whether there was one; see `Group.cancel_task`."""
+        return bool(await self._change(operations.CancelTasks(check_id(id)), int))
+
+    async def cancel_failed_tasks(self) -> int:
+        """Cancel all failed tasks, and return their number; see `Group.cancel_failed_tasks`."""
+        return await self._change(operations.CancelTasks(None), int)
+
+    async def release_tasks(self) -> bool:
+        """Let tasks run after a restore, and return whether they were held; see `Group.release_tasks`."""
+        return await self._change(operations.ReleaseTasks(), bool)
+
     async def reconfigure(self, **changes: float) -> dict[str, int | float]:
         """Change settings on every member, and return all that are in force.
 
@@ -481,7 +509,9 @@ class Operator:
         """Send a request, wait for its result, and close the link."""
         try:
             contact.link.send(_encode(contact, operation))
-            is_read = isinstance(operation, operations.GetStatus | operations.GetSchema)
+            is_read = isinstance(
+                operation, operations.GetStatus | operations.GetSchema | operations.ListTasks
+            )
             reply = await self._receive(contact, is_change=not is_read)
         finally:
             contact.link.close()
@@ -612,7 +642,7 @@ def _list_groups(groups: Iterable[HostedGroup]) -> str:
 
 
 async def fetch_schema(operator: Operator, commands: Iterable[str]) -> RecordedSchema:
-    """Return the schema in force for ``mosaik schema check``, with the timers that hold ``commands``."""
+    """Return the schema in force for ``mosaik schema check``, with what holds ``commands``."""
     return await operator._change(operations.GetSchema(tuple(commands)), RecordedSchema)  # pyright: ignore[reportPrivateUsage]
 
 

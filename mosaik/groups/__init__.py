@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from mosaik.groups.key import GroupKey
     from mosaik.groups.manager import Groups
     from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
+    from mosaik.groups.runtime.machine.task_reports import TaskCounts, TaskReport
     from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
     from mosaik.groups.runtime.timers import TimerReport
     from mosaik.groups.status import (
@@ -89,6 +90,8 @@ __all__ = [
     "SnapshotPolicy",
     "SnapshotReport",
     "StorageStage",
+    "TaskCounts",
+    "TaskReport",
     "TicketValidator",
     "TimerReport",
     "TransferReport",
@@ -129,6 +132,8 @@ _HOMES = {
     "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",
     "SnapshotReport": "mosaik.groups.status",
     "StorageStage": "mosaik.groups.builder",
+    "TaskCounts": "mosaik.groups.runtime.machine.task_reports",
+    "TaskReport": "mosaik.groups.runtime.machine.task_reports",
     "TicketValidator": "mosaik.tickets.validator",
     "TimerReport": "mosaik.groups.runtime.timers",
     "TransferReport": "mosaik.groups.status",

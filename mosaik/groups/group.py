@@ -22,7 +22,15 @@ from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.runtime.machine.watchers import Part
+from mosaik.groups.runtime.tasks import (
+    cancel_tasks,
+    check_id,
+    list_tasks,
+    release_tasks,
+    retry_tasks,
+)
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.when import When
@@ -501,6 +509,76 @@ class Group(Generic[C, Q, R]):
         """
         self._require_writable()
         return await cancel_timer(self._running, key)
+
+    async def tasks(self, limit: int = 20, *, failed: bool = False) -> list[TaskReport]:
+        """Return the pending and failed tasks of a `Machine`, in the order of enqueueing.
+
+        Args:
+            limit: The most tasks to return, up to 1,000. `inspect` counts them all.
+            failed: Return only those that have failed.
+
+        Raises:
+            ConfigError: The state machine is not a `Machine`, or the limit is invalid.
+            QueryOffline: No quorum confirmed the state within ``query_timeout``.
+        """
+        self._require_open()
+        return await list_tasks(self._running, limit, failed=failed)
+
+    async def retry_task(self, id: str) -> bool:
+        """Give a failed task all its attempts again. It keeps its id, and goes to the end of its queue.
+
+        Args:
+            id: The result of `Task.enqueue`, or a `TaskReport.id`.
+
+        Returns:
+            False if no failed task has this id.
+
+        Raises:
+            ConfigError: The state machine is not a `Machine`, or no task can have this id.
+            VersionNotInForce: The leader's release of mosaik has no tasks. The other errors are those of
+                `tasks` and `execute`.
+        """
+        self._require_writable()
+        return bool(await retry_tasks(self._running, check_id(id)))
+
+    async def retry_failed_tasks(self) -> int:
+        """Do `retry_task` for each task that has failed by now, and return their number.
+
+        Many tasks take several log entries, so after an error some may have been retried.
+        """
+        self._require_writable()
+        return await retry_tasks(self._running, None)
+
+    async def cancel_task(self, id: str) -> bool:
+        """Remove a pending or failed task. See `retry_task` for the argument and the errors.
+
+        A running task is asked to stop, as by `Task.cancel`. A periodic one goes on with its next period.
+
+        Returns:
+            False if no task has this id.
+        """
+        self._require_writable()
+        return bool(await cancel_tasks(self._running, check_id(id)))
+
+    async def cancel_failed_tasks(self) -> int:
+        """Do `cancel_task` for each task that has failed by now, and return their number.
+
+        Many tasks take several log entries, so after an error some may have been cancelled.
+        """
+        self._require_writable()
+        return await cancel_tasks(self._running, None)
+
+    async def release_tasks(self) -> bool:
+        """Let tasks run after a restore or a forced recovery. See `retry_task` for the errors.
+
+        Such a cluster holds all tasks, also new ones: they may have run before, or it may be a copy for
+        testing. First cancel those that must not run. This does not end ``safe_mode``.
+
+        Returns:
+            False if the tasks were not held.
+        """
+        self._require_writable()
+        return await release_tasks(self._running)
 
     async def replace_key(self, key: GroupKey) -> None:
         """Use another key on this node, without interrupting it. Call this on every member.

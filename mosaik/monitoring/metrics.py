@@ -90,6 +90,18 @@ _GROUP_GAUGES: Final[Mapping[str, tuple[str, Callable[[GroupReport], float | Non
         "Number from which new ones are refused.",
         lambda group: group.settings.get("max_idempotency_keys"),
     ),
+    "tasks_held": (
+        "1 while tasks are held after a restore.",
+        lambda group: group.tasks.held if group.tasks else None,
+    ),
+    "tasks_overdue_seconds": (
+        "The longest wait of a due task that is next in line.",
+        lambda group: group.tasks.overdue_seconds if group.tasks else None,
+    ),
+    "tasks_bytes": (
+        "The size of the pending and failed tasks.",
+        lambda group: group.tasks.size if group.tasks else None,
+    ),
 }
 
 #: The counters without labels, by the name of their field in the node's activity.
@@ -248,6 +260,17 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
             ((name, role), sum(member.role == role for member in each.members))
             for name, each in groups
             for role in ("voter", "learner")
+        ],
+    )
+    yield _gauge(
+        "group_tasks",
+        "Tasks of a Machine.",
+        ("group", "state"),
+        [
+            ((name, state), getattr(each.tasks, state))
+            for name, each in groups
+            if each.tasks is not None
+            for state in ("waiting", "running", "failed")
         ],
     )
     yield _gauge(

@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-from mosaik.primitives.calls.names import describe_call
+from mosaik.primitives.calls.names import TASK_PREFIX, describe_call
 from mosaik.primitives.calls.tree import Pairs, tree_of
 from mosaik.primitives.machine_record import (
     ATTRIBUTE_DEFAULT,
@@ -27,9 +27,9 @@ def describe_record_changes(previous: MachineRecord, record: MachineRecord) -> s
     old, new = dict.fromkeys(_names(previous)), dict.fromkeys(_names(record))
     pairs = Pairs(tree_of(dict(previous.schema)), tree_of(dict(record.schema)))
     added = [name for name in new if name not in old]
-    added += [f"{part.noun} {part.path}" for part in pairs.new_fields()]
+    added += [f"{part.noun} {part.path.removeprefix(TASK_PREFIX)}" for part in pairs.new_fields()]
     retyped = [
-        f"the type of {part.path}"
+        f"the type of {part.path.removeprefix(TASK_PREFIX)}"
         for before, part in pairs.parts
         if (before.labels, before.records.keys()) != (part.labels, part.records.keys())
     ]

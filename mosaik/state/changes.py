@@ -34,7 +34,7 @@ class RowChange(msgspec.Struct, frozen=True):
     Attributes:
         index: The entry's index. The state at ``index - 1`` is the one before the change.
         time: The entry's log time.
-        caller: The name of the caller's credential. None for a timer or a holder of the group key.
+        caller: The name of the caller's credential. None for a timer, a task or a holder of the group key.
         command: The command's name, or "@migration" for `migrate` and `on_new_cluster`.
         arguments: Its arguments by name, in the plain types of MessagePack. Secrets are masked.
         timer: The key of the timer that ran the command, if one did.

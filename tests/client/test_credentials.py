@@ -37,6 +37,7 @@ from mosaik.groups.credential import claims_codec
 from mosaik.groups.runtime.machine.session_table import CachedResult, Skipped
 from mosaik.machines import Counter
 from mosaik.machines.machine.declarations.schedule import CancelTimer, FireTimer
+from mosaik.machines.machine.tasks import commands as task_commands
 from mosaik.primitives import access
 from mosaik.primitives.access import Access, access_codec
 from mosaik.primitives.encoding.codec import Codec
@@ -48,6 +49,7 @@ from tests.client.member import ALONE, KEY, Member, member
 from tests.client.test_limits import close_code, frame, raw_link, receive
 from tests.client.test_operator import Trio, operator_of, trio
 from tests.groups.bonds.test_admission import DatedValidator
+from tests.groups.runtime.post_office import Office
 from tests.waiting import until
 
 __all__ = ["trio"]
@@ -154,6 +156,28 @@ async def test_client_cannot_submit_an_internal_command_or_a_stamp(
             wrap(SessionHeader(SessionOp.ACCESS, 0, change=change)),
         ):
             assert is_denial(await ask(link, kind, payload))
+        assert node.group.applied == before
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("key", [KEY, OPS], ids=["key", "operator"])
+async def test_client_cannot_submit_the_call_of_a_task_or_change_one(
+    key: Credential | GroupKey,
+) -> None:
+    changes = (
+        task_commands.AdoptTasks(1, False, {}),
+        task_commands.StartTasks(1, {}),
+        task_commands.FinishRun("id", 1),
+        task_commands.FailRun("id", 1, "", None),
+        task_commands.HandOverRun("id", 1),
+        task_commands.CancelTasks([]),
+        task_commands.RetryTasks([]),
+        task_commands.ReleaseTasks(),
+    )
+    async with member(Office()) as node:
+        link, before = await raw_link(node, Office(), key), await settled(node)
+        for call in (*changes, {"@": "@task:send", "text": "", "password": ""}):
+            assert is_denial(await ask(link, Kind.COMMAND, msgspec.msgpack.encode(call)))
         assert node.group.applied == before
 
 

@@ -19,6 +19,7 @@ import msgspec
 
 import mosaik
 from mosaik.collections.replica import queue, table, vector
+from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects
@@ -66,6 +67,7 @@ def codecs() -> dict[str, Codec[Any]]:
     found["class in a value"] = Codec(classes.Header)
     found["operator.status"] = Codec(GroupReport)
     found["operator.snapshot"] = Codec(SnapshotReport)
+    found["operator.task"] = Codec(TaskReport)
     for module in (queue, table, vector):
         for name, value in vars(module).items():
             if getattr(value, "__module__", "") == module.__name__ and "command_type" in vars(

@@ -22,6 +22,7 @@ from mosaik.machines import Map
 from mosaik.monitoring.server import MonitoringServer
 from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
+from tests.groups.runtime.post_office import Office
 from tests.groups.runtime.snapshots import harness
 from tests.monitoring.endpoint import WAITING, Vault, join
 
@@ -107,6 +108,18 @@ async def test_page_shows_the_sizes_of_attributes_and_no_values(page: Page) -> N
             "items30 rows, about"
         )
         assert "secret" not in await page.content()
+
+
+async def test_page_counts_tasks(page: Page) -> None:
+    async with (
+        Network("test", monitoring="127.0.0.1:0") as network,
+        harness.join(network, Office(), "memory") as group,
+    ):
+        await group.execute(Office.post("later", after=3600))
+        await page.goto(f"http://{network.monitoring_address}/")
+        await expect(page.get_by_role("region", name="Tasks")).to_contain_text(
+            "Waiting1Running0Failed0"
+        )
 
 
 async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:

@@ -24,6 +24,7 @@ from mosaik.machines.protocol.events import EventRequest
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.primitives.entry import HEADER_SIZE
 from tests.docs.pages import DOCS, ROOT
+from tests.groups.runtime.post_office import Office
 from tests.monitoring.test_monitor import start_group
 from tests.waiting import until
 
@@ -59,7 +60,10 @@ async def registry() -> AsyncIterator[CollectorRegistry]:
     async with Network("test") as network, await start_group(network, KeyValue()) as group:
         group.bonds().refused["INVALID_PROOF"] += 1
         await KV(group).put("key", b"")
-        async with network.streams().produce(int, name="numbers", public=True):
+        async with (
+            network.streams().produce(int, name="numbers", public=True),
+            await start_group(network, Office()),
+        ):
             yield registry_of(network)
 
 

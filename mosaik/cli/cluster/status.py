@@ -23,6 +23,7 @@ from mosaik.cli.output import (
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError
 from mosaik.groups.status import GroupReport
+from mosaik.groups.status.problems import TASK_PROBLEMS
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0
@@ -54,7 +55,7 @@ async def status(
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
-    and every member has caught up.
+    and every member has caught up. Problems of tasks are shown, but do not count.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")
@@ -96,8 +97,9 @@ async def _wait_until_healthy(
 
 def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
     """Return why no further node should be stopped yet, or None."""
-    if report.problems:
-        return report.problems[0].message
+    for problem in report.problems:
+        if problem.code not in TASK_PROBLEMS:
+            return problem.message
     if not report.has_quorum:
         return "It has no quorum."
     found = sum(member.role == "voter" for member in report.members)
@@ -138,6 +140,7 @@ def _lines(report: GroupReport) -> list[str]:
     return [
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
+        *_format_tasks(report),
         "",
         *format_members(report),
         *format_pending(report),
@@ -145,3 +148,10 @@ def _lines(report: GroupReport) -> list[str]:
         *(rotating if len(report.keys) > 1 else []),
         *(warning if health == "healthy" and not tolerated else []),
     ]
+
+
+def _format_tasks(report: GroupReport) -> list[str]:
+    if (tasks := report.tasks) is None:
+        return []
+    waiting = f"{tasks.waiting:,} {'held' if tasks.held else 'waiting'}"
+    return [f"tasks: {waiting}, {tasks.running:,} running, {tasks.failed:,} failed"]

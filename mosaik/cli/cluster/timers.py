@@ -1,6 +1,7 @@
 """``mosaik timer``: list and cancel the timers of a `Machine`."""
 
 from datetime import UTC, datetime
+from typing import Final
 
 import click
 
@@ -8,6 +9,10 @@ from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.options import json_option
 from mosaik.cli.output import format_table, print_result, printable
 from mosaik.client.operator import Operator
+
+limit_option: Final = click.option(
+    "--limit", default=20, show_default=True, help="The most to list, up to 1000."
+)
 
 
 @click.group()
@@ -20,7 +25,7 @@ def timer() -> None:
 
 @timer.command("list")
 @with_operator
-@click.option("--limit", default=20, show_default=True, help="The most to list, up to 1000.")
+@limit_option
 @json_option
 async def list_timers(operator: Operator, limit: int, as_json: bool) -> None:
     """List the timers in the order in which they will fire, with their failed attempts."""
@@ -29,7 +34,7 @@ async def list_timers(operator: Operator, limit: int, as_json: bool) -> None:
     for each in timers:
         failures = f"{each.failures} ({printable(each.error)})" if each.failures else "-"
         rows.append(
-            (_format_time(each.due_ms), printable(each.command), printable(each.key), failures)
+            (format_due(each.due_ms), printable(each.command), printable(each.key), failures)
         )
     print_result(timers, format_table(rows), as_json=as_json)
 
@@ -49,5 +54,6 @@ async def cancel(operator: Operator, key: str, as_json: bool) -> int:
     return Exit.OK if found else Exit.NOT_FOUND
 
 
-def _format_time(time_ms: int) -> str:
-    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
+def format_due(time_ms: int, timespec: str = "milliseconds") -> str:
+    """Format a log time in UTC."""
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec=timespec)

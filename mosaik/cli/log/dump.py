@@ -26,9 +26,11 @@ from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.errors import ERROR_RESULTS, CodecError
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
-from mosaik.machines.protocol.calls import preview, text_of
+from mosaik.machines.machine.tasks.commands import FinishRun
+from mosaik.machines.protocol.calls import name_of, preview, text_of
 from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.machines.values.stream import Reader, unpack
+from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.encoding.text_classes import MASK, SECRET
 from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind
@@ -246,12 +248,21 @@ def decode_payload(payload: bytes) -> Any:
         return None
     try:
         value = msgspec.to_builtins(
-            for_display(msgspec.msgpack.decode(command)), str_keys=True, builtin_types=(bytes,)
+            for_display(_decode_command(command)), str_keys=True, builtin_types=(bytes,)
         )
         # The round trip rejects what JSON cannot represent, such as infinity.
         return json.loads(json.dumps(value, default=_bytes_to_hex, allow_nan=False))
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError, OverflowError) as error:
         raise ValueError(f"cannot convert the payload to JSON: {error}") from error
+
+
+def _decode_command(command: bytes) -> Any:
+    """Also decode the command that a task has returned. In hex, its secrets would not be masked."""
+    decoded = msgspec.msgpack.decode(command)
+    with suppress(TypeError, KeyError):
+        if decoded[NAME_FIELD] == name_of(FinishRun) and decoded["command"]:
+            decoded["command"] = msgspec.msgpack.decode(decoded["command"])
+    return decoded
 
 
 def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:

@@ -210,6 +210,8 @@ def restore(
 
     --until names the last entry to keep, or a time such as 2026-03-01T14:30:00Z. The command first says what
     it will leave out. Revoked credentials and retired keys stay so.
+
+    A new cluster runs no task of a Machine until `mosaik task release`.
     """
     point = None if until is None else parse_point(until)
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting

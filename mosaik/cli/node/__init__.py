@@ -25,7 +25,7 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
 @click.option(
     "--machine", metavar="MODULE:NAME", help="State machine factory.  [default: KeyValue]"
 )
-@click.option("--safe-mode", is_flag=True, help="Fire no Machine's timer and start no upgrade.")
+@click.option("--safe-mode", is_flag=True, help="Run no timer or task, and start no upgrade.")
 @click.option("--allow-group-access", is_flag=True, help=GROUP_ACCESS_HELP)
 @click.option(
     "--leave-on-shutdown/--no-leave-on-shutdown",

@@ -62,7 +62,7 @@ def check(machine: str, against: Path | None, as_json: bool, **connection: Any) 
     """List how the code differs from a schema file, or from the running group.
 
     A change is free, an addition that can be used once every member has it, or needs a mark, without which
-    a node refuses the code. Only a file has the queries, and only a group has timers.
+    a node refuses the code. Only a file has the queries, and only a group has timers and pending tasks.
 
     Exits with status 0 if the code can be deployed, 1 if not, and another if nothing could be compared.
     """
@@ -100,7 +100,7 @@ async def _fetch_changes(
     operator: Operator, kind: MachineKind, changes: list[SchemaChange]
 ) -> None:
     recorded = await fetch_schema(operator, ())
-    # Looking for timers reads all of them, so ask for that only if it matters.
+    # Looking for timers and tasks reads all of them, so ask for that only if it matters.
     if removed := removed_commands(kind, recorded.record):
         recorded = await fetch_schema(operator, removed)
     changes += compare_with_group(kind, recorded)

@@ -4,18 +4,24 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from mosaik.cli.schema.defaults import ARGUMENTS, ATTRIBUTES, FIELDS
+from mosaik.cli.schema.defaults import ARGUMENTS, ATTRIBUTES, FIELDS, TASK_ARGUMENTS
 from mosaik.cli.schema.file import SchemaFile, describe_machine, query_schema
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.machines.machine.base import runner_of
 from mosaik.primitives.calls.compare import command_names, compare_calls
 from mosaik.primitives.calls.defaults import call_defaults
+from mosaik.primitives.calls.names import TASK_PREFIX, describe_call
 from mosaik.primitives.machine_record import MachineRecord, Schema
 from mosaik.primitives.schema_change import SchemaChange, Verdict, needs_mark
 
 #: What an edited default applies to.
-_SCOPES: Final = {ATTRIBUTES: "groups", FIELDS: "values", ARGUMENTS: "calls"}
+_SCOPES: Final = {
+    ATTRIBUTES: "groups",
+    FIELDS: "values",
+    ARGUMENTS: "calls",
+    TASK_ARGUMENTS: "tasks",
+}
 
 
 def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]:
@@ -36,22 +42,34 @@ def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[Sche
     if other := _other_machine(kind, recorded.record, f"the group's {recorded.machine}"):
         return [other]
     changes = _compare(kind, recorded.record, recorded.earlier)
-    for name, key in sorted(recorded.timers.items()):
-        removal = f"command {type(kind.machine).__name__}.{name} was removed or renamed"
-        refusal = needs_mark(
-            f"{removal}, but the timer {key!r} would run it",
-            "Keep it until such timers have fired, or use `mosaik timer cancel`. If it was renamed, "
-            f"write @command(name={name!r})",
-        )
+    for name, holder in sorted(recorded.holders.items()):
+        call = describe_call("command", type(kind.machine).__name__, name)
+        removal = f"{call} was removed or renamed"
+        refusal = _refuse_removal(removal, name, holder)
         changes = [*(each for each in changes if each.text != removal), refusal]
     return _by_verdict(changes)
 
 
+def _refuse_removal(removal: str, name: str, holder: str) -> SchemaChange:
+    if name.startswith(TASK_PREFIX):
+        return needs_mark(
+            f"{removal}, but it has pending or failed calls, such as {holder}",
+            "Keep it until they have ended, or use `mosaik task cancel`. If it was renamed, "
+            f"write @task(name={name.removeprefix(TASK_PREFIX)!r})",
+        )
+    return needs_mark(
+        f"{removal}, but the timer {holder!r} would run it",
+        "Keep it until such timers have fired, or use `mosaik timer cancel`. If it was renamed, "
+        f"write @command(name={name!r})",
+    )
+
+
 def removed_commands(kind: MachineKind, record: MachineRecord) -> list[str]:
-    """Name the recorded commands that a `Machine` does not declare, not even as retired."""
+    """Name the recorded commands and tasks that a `Machine` does not declare, not even as retired."""
     if (runner := runner_of(kind.machine)) is None or not kind.code.describes(record):
         return []
     declared = {each.method.name for each in runner.definition.commands.values()}
+    declared |= {each.name for each in runner.definition.tasks.values()}
     return sorted(command_names(dict(record.schema)) - declared)
 
 
@@ -98,7 +116,7 @@ def _edited_defaults(
     for group, scope in _SCOPES.items():
         before, after = file.defaults.get(group, {}), own.defaults.get(group, {})
         for key in sorted(before.keys() & after.keys()):
-            name = key if group == FIELDS else f"{own.machine}.{key}"
+            name = key if group in (FIELDS, TASK_ARGUMENTS) else f"{own.machine}.{key}"
             old, new = (json.dumps(each[key], ensure_ascii=False) for each in (before, after))
             if old != new and not any(f" {name} " in text for text in refused):
                 text = f"default of {name}: {old} -> {new} (new {scope} only)"

@@ -3,18 +3,19 @@
 import hashlib
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from typing import Any, Final
 
 from mosaik.errors import MosaikError
-from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.definition import Definition, Handler
 from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, name_in_record
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.values.classes import Classes
 from mosaik.machines.values.stream import Reader, unpack
+from mosaik.primitives.calls.names import TASK_PREFIX
 from mosaik.primitives.encoding.records import RecordField, fields_of
 from mosaik.primitives.encoding.schema import described_fields
 from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineRecord
@@ -22,6 +23,7 @@ from mosaik.state.text import to_json
 from mosaik.state.values import StandIns
 
 ATTRIBUTES, FIELDS, ARGUMENTS = "attributes", "fields", "arguments"
+TASK_ARGUMENTS: Final = "task_arguments"
 _MAX_CHARS: Final = 60
 #: A time or a UUID. It may have been computed when the module was imported.
 _COMPUTED: Final = re.compile(
@@ -42,18 +44,26 @@ def describe_defaults(definition: Definition, record: MachineRecord) -> dict[str
         for cls, field in schema.fields()
         if field.has_default and field.name in schema.parts[cls]
     }
-    arguments = dict(_describe_arguments(definition, record.version))
-    groups = {ATTRIBUTES: attributes, FIELDS: fields, ARGUMENTS: arguments}
+    methods = (*definition.commands.values(), *definition.queries.values())
+    groups = {
+        ATTRIBUTES: attributes,
+        FIELDS: fields,
+        ARGUMENTS: dict(_describe_arguments(methods, record.version)),
+        TASK_ARGUMENTS: dict(
+            _describe_arguments(definition.task_handlers.values(), record.version)
+        ),
+    }
     return {name: dict(sorted(each.items())) for name, each in groups.items() if each}
 
 
-def _describe_arguments(definition: Definition, version: int) -> Iterator[tuple[str, Any]]:
-    for handler in (*definition.commands.values(), *definition.queries.values()):
+def _describe_arguments(handlers: Iterable[Handler], version: int) -> Iterator[tuple[str, Any]]:
+    for handler in handlers:
         call = handler.method.name
+        shown = call.removeprefix(TASK_PREFIX)
         for path, (cls, name) in described_fields(handler.call_type, version).items():
             for field in fields_of(cls):
                 if field.name == name and field.has_default:
-                    yield f"{call}({path[len(call) + 1 :]})", _describe_field(field)
+                    yield f"{shown}({path[len(call) + 1 :]})", _describe_field(field)
 
 
 def _describe_field(field: RecordField) -> Any:

@@ -5,6 +5,7 @@ pinned, so the comparison lets those defaults change, as on a node. The file sho
 """
 
 import json
+import re
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,6 +16,7 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.primitives.calls.tree import tree_of
 from mosaik.primitives.encoding.schema import describe_schema
 from mosaik.primitives.machine_record import (
@@ -30,6 +32,8 @@ from mosaik.primitives.machine_record import (
 FORMAT: Final = 1
 MAX_FILE_BYTES: Final = 8 << 20
 _REMEDY: Final = "Write it again from the deployed code, with `mosaik schema dump MODULE:CLASS`"
+#: Within a shape, a literal text or else what precedes the name of the call: in its tag, or in a reference.
+_BEFORE_CALL: Final = rf"""("(?:\\.|[^"\\])*")|(^record with {NAME_FIELD}='|same as )"""
 
 
 class _Format(msgspec.Struct):
@@ -59,6 +63,7 @@ class SchemaFile(
         mosaik_schema: The number of the file's format.
         machine: The name of the class. The `signature`, in hex, identifies the machine.
         earlier_commands: The commands from version 1 on, for a plain `StateMachine`, which replays them.
+        tasks: Their calls. The record has them among the commands, with `TASK_PREFIX`.
         state: None for a plain `StateMachine`, of which only the commands are known.
         defaults: The result of `describe_defaults`.
     """
@@ -70,12 +75,15 @@ class SchemaFile(
     commands: dict[str, str]
     earlier_commands: list[dict[str, str]] = []
     queries: dict[str, str] = {}
+    tasks: dict[str, str] = {}
     state: StateSchema | None = None
     defaults: dict[str, dict[str, Any]] = {}
 
     def record(self) -> MachineRecord:
         """Return the record that a group of this code would have, without the values of its defaults."""
-        schema = tuple(sorted(self.commands.items()))
+        schema = tuple(
+            sorted((self.commands | _replace_prefix(self.tasks, "", TASK_PREFIX)).items())
+        )
         record = MachineRecord(self.version, bytes.fromhex(self.signature), schema)
         if self.state is None:
             return record
@@ -84,6 +92,16 @@ class SchemaFile(
             types[ROW_SCHEMA + (name if ":" in name else f":{name}")] = json.dumps(parts)
         types |= self.state.types
         return with_revision(msgspec.structs.replace(record, types=tuple(types.items())), 0)
+
+
+def _replace_prefix(calls: dict[str, str], old: str, new: str) -> dict[str, str]:
+    """Return the calls whose names have a prefix, with another one."""
+    pattern = re.compile(_BEFORE_CALL + re.escape(old))
+    return {
+        new + path.removeprefix(old): pattern.sub(lambda it: it[1] or it[2] + new, shape)
+        for path, shape in calls.items()
+        if path.startswith(old)
+    }
 
 
 def describe_machine(kind: MachineKind) -> SchemaFile:
@@ -102,6 +120,8 @@ def describe_machine(kind: MachineKind) -> SchemaFile:
         return msgspec.structs.replace(described, earlier_commands=earlier)
     return msgspec.structs.replace(
         described,
+        commands={path: it for path, it in record.schema if not path.startswith(TASK_PREFIX)},
+        tasks=_replace_prefix(described.commands, TASK_PREFIX, ""),
         queries=query_schema(runner.definition, record.version),
         state=_describe_state(record),
         defaults=describe_defaults(runner.definition, record),
@@ -155,7 +175,9 @@ def read_file(path: Path) -> SchemaFile:
             )
         described = msgspec.convert(parsed, SchemaFile)
         require_well_formed(described.record())
-        for calls in (described.commands, described.queries) if described.state else ():
+        for calls in (
+            (described.commands, described.queries, described.tasks) if described.state else ()
+        ):
             for part in tree_of(calls).parts.values():
                 _ = part.omitted
     except ConfigError:

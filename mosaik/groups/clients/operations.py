@@ -27,8 +27,10 @@ from mosaik.groups.runtime.changes import (
     upgrade,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.runtime.recorded_schema import RecordedSchema, read_schema
 from mosaik.groups.runtime.state import FENCED
+from mosaik.groups.runtime.tasks import cancel_tasks, list_tasks, release_tasks, retry_tasks
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_available, is_connected
@@ -175,12 +177,47 @@ class CancelTimer(_Operation, frozen=True, tag=8):
 
 
 class GetSchema(_Operation, frozen=True, tag=9):
-    """Report the schema in force, and which of some commands a timer holds. mosaik 0.10 lacks it."""
+    """Report the schema in force, and which of some calls a timer or task holds. mosaik 0.10 lacks it."""
 
     commands: tuple[str, ...] = ()
 
     async def run(self, running: RunningGroup) -> RecordedSchema:
         return await read_schema(running, self.commands)
+
+
+class ListTasks(_Operation, frozen=True, tag=24):
+    """List the first tasks of a `Machine`. mosaik 0.10 lacks all operations on tasks."""
+
+    limit: int
+    failed: bool
+
+    async def run(self, running: RunningGroup) -> list[TaskReport]:
+        return await list_tasks(running, self.limit, failed=self.failed)
+
+
+class RetryTasks(_Operation, frozen=True, tag=25):
+    """Retry a failed task, or for None all. The result is their number."""
+
+    id: str | None
+
+    async def run(self, running: RunningGroup) -> int:
+        return await retry_tasks(running, self.id)
+
+
+class CancelTasks(_Operation, frozen=True, tag=26):
+    """Cancel a task, or for None all failed ones. The result is their number."""
+
+    id: str | None
+
+    async def run(self, running: RunningGroup) -> int:
+        return await cancel_tasks(running, self.id)
+
+
+class ReleaseTasks(_Operation, frozen=True, tag=27):
+    """End the hold of the tasks. The result says whether there was one."""
+
+    async def run(self, running: RunningGroup) -> bool:
+        return await release_tasks(running)
 
 
 class FinishKeyRotation(_Operation, frozen=True, tag=20):
@@ -216,6 +253,10 @@ ForCredentials = (
     | ListTimers
     | CancelTimer
     | GetSchema
+    | ListTasks
+    | RetryTasks
+    | CancelTasks
+    | ReleaseTasks
 )
 Operation = ForCredentials | Revoke | FinishKeyRotation
 

@@ -399,6 +399,11 @@ class RunningGroup:
         message = f"started {type(self.machine).__name__} as {label} on {engine} ({position})"
         self.activity.record("started", message, peer=peer, term=view.term, index=view.last_index)
 
+    def log_time(self) -> int:
+        """Estimate the log time in milliseconds. It is 0 while the store is closed."""
+        core = self.port.core
+        return 0 if core is None else core.log_time(self._loop.time())
+
     def match_indices(self) -> dict[bytes, int]:
         """Return `Consensus.match_indices`, or nothing while the store is not open."""
         return self.port.core.match_indices() if self.port.core is not None else {}

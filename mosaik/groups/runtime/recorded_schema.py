@@ -6,6 +6,7 @@ import msgspec
 
 from mosaik.errors import GroupError
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.timers import catch_up
 from mosaik.primitives.machine_record import MachineRecord, Schema
 
 
@@ -15,21 +16,19 @@ class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         machine: The name of the class on the member.
         earlier: The commands from version 1 on, for a plain `StateMachine`, which replays them.
-        timers: The key of one timer for each of the requested commands that a timer holds.
+        holders: The result of `Schedule.find_holders` for the requested commands.
     """
 
     machine: str
     record: MachineRecord
     earlier: tuple[Schema, ...] = ()
-    timers: dict[str, str] = {}
+    holders: dict[str, str] = {}
 
 
 async def read_schema(running: RunningGroup, commands: Collection[str]) -> RecordedSchema:
-    """Return the record in force, as a strong query would, and the timers that hold ``commands``."""
+    """Return the record in force, as a strong query would, and what holds ``commands``."""
     host = running.host
-    await running.requests.catch_up()
-    while not host.applier.is_readable:  # A restore may have begun since.
-        await running.requests.catch_up()
+    await catch_up(running)
     code, record = host.applier.code, host.applier.machine_record
     if record.signature != bytes(running.machine.signature()):
         raise GroupError(
@@ -39,5 +38,5 @@ async def read_schema(running: RunningGroup, commands: Collection[str]) -> Recor
         machine=type(running.machine).__name__,
         record=record,
         earlier=tuple(code.schemas[: record.version - 1]) if code.declaration is None else (),
-        timers=await host.kind.schedule().find_holders(commands) if commands else {},
+        holders=await host.kind.schedule().find_holders(commands) if commands else {},
     )

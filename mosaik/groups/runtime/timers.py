@@ -30,19 +30,24 @@ class TimerReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check_limit(limit: object) -> int:
-    """Return a valid number of timers to list, or raise `ConfigError`."""
+    """Return a valid number of timers or tasks to list, or raise `ConfigError`."""
     if type(limit) is not int or not 1 <= limit <= _MAX_LISTED:
         raise ConfigError(f"limit must be an integer from 1 to {_MAX_LISTED}, not {limit!r:.100}")
     return limit
+
+
+async def catch_up(running: RunningGroup) -> None:
+    """Return when the state can be read as by a strong query."""
+    await running.requests.catch_up()
+    while not running.host.applier.is_readable:  # A restore may have begun since.
+        await running.requests.catch_up()
 
 
 async def list_timers(running: RunningGroup, limit: int) -> list[TimerReport]:
     """Return the first timers in firing order, as a strong query would."""
     schedule = running.host.kind.schedule()
     check_limit(limit)
-    await running.requests.catch_up()
-    while not running.host.applier.is_readable:  # A restore may have begun since.
-        await running.requests.catch_up()
+    await catch_up(running)
     return [TimerReport(**each._asdict()) for each in islice(schedule.timers(), limit)]
 
 

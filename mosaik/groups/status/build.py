@@ -15,6 +15,7 @@ from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.tasks import task_health
 from mosaik.groups.status.pending import describe_pending
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
 from mosaik.groups.status.reports import (
@@ -61,6 +62,7 @@ def build_report(running: RunningGroup) -> GroupReport:
     snapshot_url = inventory.archive.store.url if inventory is not None else ""
     size = StateSize() if applier.is_suspended else internals_of(machine).measure()
     pending_changes, pending_reason = describe_pending(running, view)
+    tasks = task_health(running)
     report = GroupReport(
         group=running.config.group_id.hex(),
         peer=running.node.peer.hex(),
@@ -109,10 +111,11 @@ def build_report(running: RunningGroup) -> GroupReport:
         quota_bytes=size.quota_bytes,
         attributes=tuple(AttributeSize(*each) for each in size.attributes),
         idempotency_keys=running.host.count_keys(),
+        tasks=None if tasks is None else tasks.counts,
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )
-    return replace(report, problems=find_problems(running, view, report))
+    return replace(report, problems=find_problems(running, view, report, tasks))
 
 
 def _count_clients(running: RunningGroup, before: float) -> dict[str, int]:

@@ -14,6 +14,7 @@ from mosaik.consensus import View
 from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.io import slow_write_timeout
+from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
 from mosaik.primitives.ids import short
@@ -27,6 +28,45 @@ _MORE_KEYS: Final = (
 
 #: The most failed timers that a report counts. It is built on the event loop.
 _MAX_COUNTED: Final = 100
+#: Seconds that a due task may wait before that is a problem.
+_OVERDUE: Final = 600
+
+#: The part of `CATALOG` that is about tasks. None is a reason to put off a restart, which may deploy the fix.
+TASK_PROBLEMS: Final = {
+    "tasks_held": (
+        "warning",
+        "No task runs, because this cluster was restored or recovered. Tasks waiting: {count:,}.",
+        "They may have run before. Check `mosaik task list`, and cancel those that must not run again. "
+        "Then run `mosaik task release`, unless this is a copy for testing.",
+    ),
+    "task_failed": (
+        "warning",
+        "Tasks have failed and are set aside: {count:,}. One is {name}, with {error}.{sequel}",
+        "`mosaik task list --failed` has the errors. Remove the cause, and use `mosaik task retry` or "
+        "`mosaik task cancel`.",
+    ),
+    "periodic_task_failed": (
+        "warning",
+        "The last run of the periodic task {name} failed with {error}.",
+        "It runs again by itself. The leader's log has the traceback.",
+    ),
+    "task_unknown": (
+        "warning",
+        "The leader's code lacks the task {name}, so its calls and their queues wait.",
+        "Deploy code that has a task of that name, or use `mosaik task list` and `mosaik task cancel`.",
+    ),
+    "tasks_overdue": (
+        "warning",
+        "A call of the task {name} has been due for {minutes:,.0f} minutes, and has not started.",
+        "`mosaik task list` shows what runs before it. Raise the task's concurrency, split its queue, or "
+        "make the runs faster.",
+    ),
+    "tasks_nearly_full": (
+        "warning",
+        "The tasks take {size:,} bytes. From {limit:,}, a command that enqueues one fails.",
+        "See why they pile up with `mosaik task list`, and release, retry or cancel them.",
+    ),
+}
 
 #: The severity, message and remedy of each problem, by its code.
 CATALOG: Final = {
@@ -168,8 +208,8 @@ CATALOG: Final = {
     ),
     "safe_mode": (
         "warning",
-        "This node is in safe mode: as the leader, it fires no timer and refuses upgrades.",
-        "Deploy a fix, or use `mosaik timer list` and `mosaik timer cancel`. Then restart the node "
+        "This node is in safe mode: as the leader, it runs no timer or task, and refuses upgrades.",
+        "Deploy a fix, or cancel the cause with `mosaik timer` or `mosaik task`. Then restart the node "
         "without safe_mode.",
     ),
     "migrating": (
@@ -194,6 +234,7 @@ CATALOG: Final = {
         "The leader's log has the traceback. Deploy a fix or correct the data, or use `mosaik timer list` "
         "and `mosaik timer cancel`.",
     ),
+    **TASK_PROBLEMS,
     "unserved_logs": (
         "warning",
         "The store holds commands of groups that this node does not serve: {groups}.",
@@ -253,11 +294,15 @@ def problem(code: str, peer: str | None = None, **values: object) -> Problem:
     return Problem(code=code, severity=severity, message=message, remedy=remedy, peer=peer)
 
 
-def find_problems(running: RunningGroup, view: View, report: GroupReport) -> tuple[Problem, ...]:
+def find_problems(
+    running: RunningGroup, view: View, report: GroupReport, tasks: TaskHealth | None
+) -> tuple[Problem, ...]:
     """Return the problems of a group, the critical ones first."""
     found = list(own_problems(running, view))
     if report.log is not None and not (report.ended or view.quarantined or view.lost):
         found += _group_problems(running, view, report)
+        if tasks is not None and report.online:  # Otherwise its tasks are those of the past.
+            found += _task_problems(tasks, is_leader=view.is_leader)
     if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
         # Waiting is then no remedy.
         found = [each for each in found if each.code != "catching_up"]
@@ -401,6 +446,32 @@ def _timer_problems(running: RunningGroup) -> Iterator[Problem]:
         count = len(failed) if len(failed) <= _MAX_COUNTED else f"more than {_MAX_COUNTED}"
         _, _, command, failures, error = failed[0]
         yield problem("timer_failed", count=count, command=command, failures=failures, error=error)
+
+
+def _task_problems(tasks: TaskHealth, *, is_leader: bool) -> Iterator[Problem]:
+    counts = tasks.counts
+    if counts.held:
+        yield problem("tasks_held", count=counts.waiting)
+    if task := tasks.failed:
+        sequel = "" if task.queue is None else " Its queue went on without it."
+        if task.every_ms:
+            sequel = " It is periodic, and has stopped."
+        error = _error_class(task)
+        yield problem(
+            "task_failed", count=counts.failed, name=task.name, error=error, sequel=sequel
+        )
+    if task := tasks.failed_periodic:
+        yield problem("periodic_task_failed", name=task.name, error=_error_class(task))
+    if tasks.unknown and is_leader:
+        yield problem("task_unknown", name=tasks.unknown.name)
+    if tasks.overdue and counts.overdue_seconds >= _OVERDUE:
+        yield problem("tasks_overdue", name=tasks.overdue.name, minutes=counts.overdue_seconds / 60)
+    if counts.size >= 0.8 * counts.max_size:
+        yield problem("tasks_nearly_full", size=counts.size, limit=counts.max_size)
+
+
+def _error_class(task: TaskReport) -> str:
+    return task.error.partition(":")[0]
 
 
 def _member_problems(

@@ -6,6 +6,7 @@ from typing import Literal
 import msgspec
 
 from mosaik.groups.runtime.activity import ActivityReport, EventReport
+from mosaik.groups.runtime.machine.task_reports import TaskCounts
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
@@ -200,6 +201,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         attributes: The attributes that a `Machine` has stored, by name. Empty for another machine, and
             while a snapshot is restored.
         idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
+        tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
         events: The newest events, oldest first.
         activity: Cumulative counters and latencies.
         problems: What is wrong, the critical problems first. Empty if the group is healthy.
@@ -248,6 +250,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     quota_bytes: int | None = None
     attributes: tuple[AttributeSize, ...] = ()
     idempotency_keys: int = 0
+    tasks: TaskCounts | None = None
     events: tuple[EventReport, ...] = ()
     activity: ActivityReport = ActivityReport()
     problems: tuple[Problem, ...] = ()

@@ -152,6 +152,16 @@ export function commandsView(group, point) {
   );
 }
 
+export function tasksView({ waiting, running, failed, held, overdue_seconds: overdue, size, max_size: limit }) {
+  const warning = (text) => html("span", { class: "dot warning" }, text);
+  return [
+    fact("Waiting", held ? warning(`${count(waiting)}, held until released`) : count(waiting), overdue >= 1 && `, overdue by up to ${age(overdue)}`),
+    fact("Running", count(running)),
+    fact("Failed", failed ? warning(count(failed)) : count(failed)),
+    fact("Size", `${bytes(size)} of ${bytes(limit)}`),
+  ];
+}
+
 export function attributesView(group) {
   return group.attributes
     .toSorted((one, other) => other.size - one.size)

@@ -66,7 +66,9 @@ class _Comparison:
     def of_records(self, old: Record, new: Record) -> Iterator[SchemaChange]:
         if old.is_model != new.is_model:
             became = "became" if new.is_model else "is no longer"
-            text = f"the class at {self._machine}.{new.path} {became} a Pydantic model"
+            is_task = new.path.startswith(TASK_PREFIX)
+            path = new.path.removeprefix(TASK_PREFIX) if is_task else f"{self._machine}.{new.path}"
+            text = f"the class at {path} {became} a Pydantic model"
             yield SchemaChange(Verdict.FREE, text)
         for name, part in old.fields.items():
             if name not in new.fields:

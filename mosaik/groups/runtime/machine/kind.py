@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, Protocol
 from mosaik.consensus import Consensus, Submit
 from mosaik.errors import ApplyError
 from mosaik.groups.runtime.machine.apply import Applier, ReplicaParts
+from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.protocol.context import ApplyContext
 
@@ -108,11 +109,39 @@ class Schedule(Protocol):
         ...
 
     async def find_holders(self, commands: Collection[str]) -> dict[str, str]:
-        """Return the key of one timer for each of these commands that a timer holds."""
+        """Return a timer's key or an enqueued task's id for each of these calls that one of them holds."""
         ...
 
     def cancellation(self, key: str) -> object:
         """Return the command that removes a timer. Raise `ConfigError` for an invalid key."""
+        ...
+
+
+class TaskAccess(Protocol):
+    """The applied tasks, for an operator. Call a method before the next entry is applied.
+
+    An ``id`` of None stands for all failed tasks. Each command's result is the number of tasks concerned.
+    Where there is nothing to change, there is no command, so a group without tasks logs nothing new.
+    """
+
+    def reports(self, *, failed: bool) -> Iterable[TaskReport]:
+        """Return all tasks or the failed ones, in the order of enqueueing."""
+        ...
+
+    def health(self) -> TaskHealth | None:
+        """Sum the tasks up without reading them all. Return None if the machine has never had any."""
+        ...
+
+    async def retries(self, id: str | None) -> list[object]:
+        """Return the commands that retry failed tasks."""
+        ...
+
+    async def cancellations(self, id: str | None) -> list[object]:
+        """Return the commands that cancel tasks."""
+        ...
+
+    def release(self) -> list[object]:
+        """Return the commands that end the hold after a restore."""
         ...
 
 
@@ -135,4 +164,8 @@ class MachineKind(ReplicaParts, Protocol):
 
     def failed_timers(self) -> Iterable[ListedTimer]:
         """Return the timers that wait for another attempt, in firing order."""
+        ...
+
+    def tasks(self, now_ms: int, *, is_safe_mode: bool) -> TaskAccess | None:
+        """Return the machine's tasks at a log time, or None if this kind has none."""
         ...

@@ -4,4 +4,5 @@
 * `leader/` runs commands, migrations and timers.
 * `executor` applies the logged effects, with the `migration_parts`.
 * `code` compares the class with the records in the log.
+* `applied_tasks` is what an operator sees of the tasks.
 """

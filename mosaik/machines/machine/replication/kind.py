@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator
+from itertools import chain
 from typing import Final
 
 from mosaik.groups.runtime.activity import CommandCounts
@@ -19,12 +20,14 @@ from mosaik.machines.machine.declarations.schedule import (
 )
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
+from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.protocol.isolation import Isolation
-from mosaik.primitives.calls.names import name_in
+from mosaik.primitives.calls.names import TASK_PREFIX, name_in
 
 
 def _listed(runner: Runner, timer: Timer) -> ListedTimer:
@@ -43,7 +46,10 @@ class _Schedule:
 
     async def find_holders(self, commands: Collection[str]) -> dict[str, str]:
         rows, wanted = self._runner.rows.fork(), frozenset(commands)
-        held = ((name_in(timer.command), timer.key) for timer in timers_in(rows))
+        held = chain(
+            ((name_in(timer.command), timer.key) for timer in timers_in(rows)),
+            ((TASK_PREFIX + it.name, it.id) for it in TaskStore(rows).all() if not it.every_ms),
+        )
         return await asyncio.to_thread(lambda: {name: key for name, key in held if name in wanted})
 
     def cancellation(self, key: str) -> CancelTimer:
@@ -79,3 +85,6 @@ class EffectsKind:
 
     def failed_timers(self) -> Iterator[ListedTimer]:
         return (_listed(self._runner, each) for each in failed_timers_in(self._runner.rows))
+
+    def tasks(self, now_ms: int, *, is_safe_mode: bool) -> AppliedTasks:
+        return AppliedTasks(self._runner, now_ms, is_safe_mode=is_safe_mode)

@@ -114,6 +114,14 @@ class Collection:
                     (places[::-1], keys[::-1], values[::-1]) if reverse else (places, keys, values)
                 )
 
+    def count_between(self, low: Any, high: Any) -> int:
+        """Count the rows from `low` and below `high`, which is greater, without visiting them."""
+        leaves = self._leaves[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
+        before_last = sum(len(leaf.places) for leaf in leaves[:-1])
+        return (
+            before_last + bisect_left(leaves[-1].places, high) - bisect_left(leaves[0].places, low)
+        )
+
     def put(self, place: Any, key: Cell, value: Cell) -> Row | None:
         """Store a row, and return the one that it replaces."""
         number = bisect_right(self._bounds, place)

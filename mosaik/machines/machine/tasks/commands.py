@@ -18,7 +18,7 @@ from mosaik.primitives.entry import InternalCommand
 #: The most tasks that one entry changes.
 BATCH: Final = 256
 #: An entry that logs calls again takes no further one after these bytes.
-_BATCH_BYTES: Final = 1 << 20
+BATCH_BYTES: Final = 1 << 20
 
 
 class TaskCommand(
@@ -129,15 +129,17 @@ class HandOverRun(TaskCommand, frozen=True, tag="@hand_over_task"):
 
 
 class CancelTasks(TaskCommand, frozen=True, tag="@cancel_tasks"):
-    """An operator cancels up to `BATCH` tasks."""
+    """An operator cancels up to `BATCH` tasks. `only_failed` spares those that were retried meanwhile."""
 
     ids: list[str]
+    only_failed: bool = False
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         count = 0
         for task in filter(None, map(store.find, self.ids)):
-            lifecycle.cancel(store, task, now_ms)
-            count += 1
+            if task.phase is Phase.FAILED or not self.only_failed:
+                lifecycle.cancel(store, task, now_ms)
+                count += 1
         return count
 
 
@@ -149,7 +151,7 @@ class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         count = size = 0
         for task in filter(None, map(store.find, self.ids)):
-            if task.phase is Phase.FAILED and size < _BATCH_BYTES:
+            if task.phase is Phase.FAILED and size < BATCH_BYTES:
                 size += len(store.call_of(task))
                 lifecycle.retry(store, task, now_ms)
                 count += 1

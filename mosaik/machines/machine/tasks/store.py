@@ -198,7 +198,7 @@ class TaskStore:
             yield from filter(None, map(self.find, ids))
 
     def _count_under(self, prefix: bytes) -> int:
-        return sum(len(places) for places, _, _ in self._scan(prefix))
+        return self._collection(_INDEX).count_between(prefix, prefix + _BEYOND)
 
     def earliest_ready(self, *, suspect: bool) -> Iterator[TaskState]:
         """Yield, for each name, the ready task that is due first among the suspects or the others."""
@@ -232,8 +232,11 @@ class TaskStore:
     def periodic(self) -> Iterator[TaskState]:
         return self._under(_PERIODIC)
 
+    def in_queue(self, queue: str) -> Iterator[TaskState]:
+        return self._under(_QUEUED + _text(queue))
+
     def head_of(self, queue: str) -> TaskState | None:
-        return next(self._under(_QUEUED + _text(queue)), None)
+        return next(self.in_queue(queue), None)
 
     def with_key(self, name: str, key: str, *, started: bool) -> list[TaskState]:
         """Return the tasks with a key that have had a run, or those that have not. None has failed."""

@@ -48,3 +48,6 @@ class ReplayKind:
 
     def failed_timers(self) -> Iterable[ListedTimer]:
         return ()
+
+    def tasks(self, now_ms: int, *, is_safe_mode: bool) -> None:
+        return None

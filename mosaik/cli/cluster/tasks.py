@@ -1,0 +1,130 @@
+"""``mosaik task``: list, retry, cancel and release the tasks of a `Machine`."""
+
+from collections.abc import Iterator
+from typing import Final
+
+import click
+
+from mosaik.cli.cluster.connection import Exit, with_operator
+from mosaik.cli.cluster.timers import format_due, limit_option
+from mosaik.cli.options import json_option
+from mosaik.cli.output import format_table, print_result, printable
+from mosaik.client.operator import Operator
+from mosaik.groups.runtime.machine.task_reports import TaskReport
+
+_HEADER: Final = ("ID", "TASK", "STATE", "DUE", "RUNS", "FAILURES", "LOST", "KEY", "QUEUE")
+_NAME_CHARS: Final = 40
+_ERROR_CHARS: Final = 200
+
+_id_argument: Final = click.argument("id", required=False)
+_all_failed_option: Final = click.option(
+    "--failed", is_flag=True, help="All tasks that have failed, instead of ID."
+)
+
+
+@click.group()
+def task() -> None:
+    """List, retry, cancel and release the tasks of a running Machine.
+
+    All of that needs a quorum.
+    """
+
+
+@task.command("list")
+@with_operator
+@click.option("--failed", is_flag=True, help="List only the tasks that have failed.")
+@limit_option
+@json_option
+async def list_tasks(operator: Operator, failed: bool, limit: int, as_json: bool) -> None:
+    """List the pending and failed tasks, the oldest first, each with its last error.
+
+    A task is scheduled until it is DUE, and then ready until a slot is free. It is blocked behind another of
+    its queue, held after a restore or in safe mode, and unknown if the member's code lacks it. For one that
+    is running, cancelling or failed, DUE says since when.
+
+    LOST counts the runs in a row during which the leader vanished. Only --json shows long texts in full.
+    """
+    tasks = await operator.tasks(limit, failed=failed)
+    nothing = "no failed tasks" if failed else "no tasks"
+    print_result(tasks, _format_tasks(tasks, limit) if tasks else nothing, as_json=as_json)
+
+
+@task.command()
+@with_operator
+@_id_argument
+@_all_failed_option
+@json_option
+async def retry(operator: Operator, id: str | None, failed: bool, as_json: bool) -> int:
+    """Give the failed task ID all its attempts again. It keeps its id, and goes to the end of its queue.
+
+    Exits with status 5 if no failed task has that id.
+    """
+    _require_one_choice(id, failed)
+    count = await (operator.retry_failed_tasks() if id is None else operator.retry_task(id))
+    return _report("retried", int(count), id, "failed task", as_json)
+
+
+@task.command()
+@with_operator
+@_id_argument
+@_all_failed_option
+@json_option
+async def cancel(operator: Operator, id: str | None, failed: bool, as_json: bool) -> int:
+    """Remove the task ID for good. A running one is asked to stop, and a periodic one skips a period.
+
+    Exits with status 5 if there is no such task.
+    """
+    _require_one_choice(id, failed)
+    count = await (operator.cancel_failed_tasks() if id is None else operator.cancel_task(id))
+    return _report("cancelled", int(count), id, "task", as_json)
+
+
+@task.command()
+@with_operator
+@json_option
+async def release(operator: Operator, as_json: bool) -> None:
+    """Let the tasks run that are held after a restore or a forced recovery.
+
+    They may have run in the earlier cluster, so first cancel those that must not run again. This does not
+    end safe mode.
+    """
+    was_held = await operator.release_tasks()
+    text = "released the tasks" if was_held else "no restore or recovery holds the tasks"
+    print_result({"released": was_held}, text, as_json=as_json)
+
+
+def _require_one_choice(id: str | None, failed: bool) -> None:
+    if failed == (id is not None):
+        raise click.UsageError("pass either the ID of a task or --failed")
+
+
+def _report(verb: str, count: int, id: str | None, noun: str, as_json: bool) -> int:
+    is_missing = id is not None and not count
+    text = f"{verb} {count:,} task{'s' * (count != 1)}"
+    if is_missing:
+        text = f"no {noun} has the id {id!r}; `mosaik task list` shows the full ids"
+    print_result({verb: count}, text, as_json=as_json)
+    return Exit.NOT_FOUND if is_missing else Exit.OK
+
+
+def _format_tasks(tasks: list[TaskReport], limit: int) -> Iterator[str]:
+    header, *lines = format_table([_HEADER, *map(_cells, tasks)])
+    yield header
+    for each, line in zip(tasks, lines, strict=True):
+        yield line
+        if each.error:
+            yield f"  last error: {_shorten(each.error, _ERROR_CHARS)}"
+    if len(tasks) == limit:
+        yield f"(stopped at --limit {limit}; `mosaik status` counts all)"
+
+
+def _cells(task: TaskReport) -> tuple[object, ...]:
+    texts = map(printable, (task.id, task.name, task.state))
+    names = ("-" if it is None else _shorten(it, _NAME_CHARS) for it in (task.key, task.queue))
+    due = format_due(task.due_ms, "seconds")
+    return *texts, due, task.runs, task.failures, task.lost_runs, *names
+
+
+def _shorten(text: str, limit: int) -> str:
+    text = printable(text)
+    return text if len(text) <= limit else f"{text[: limit - 3]}..."

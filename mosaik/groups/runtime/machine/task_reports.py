@@ -1,0 +1,82 @@
+"""What an operator sees of the tasks of a `Machine`."""
+
+from typing import NamedTuple
+
+import msgspec
+
+
+class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A task that is pending or has failed, without its arguments.
+
+    Attributes:
+        id: The task's id; see `TaskRun`.
+        name: The name of its function.
+        state: One of these. Later releases may add others.
+
+            * ``"scheduled"``: it waits for its delay, its retry or its period.
+            * ``"ready"``: it is due, and waits for a free slot.
+            * ``"blocked"``: an earlier task of its queue has not ended.
+            * ``"held"``: it waits for `Group.release_tasks`, or the reporting member is in safe mode.
+            * ``"unknown"``: the reporting member's code lacks the function.
+            * ``"running"``, or ``"cancelling"`` once the run was asked to stop.
+            * ``"failed"``: it stays until it is retried or cancelled.
+        due_ms: The log time from which it may start, in milliseconds since 1970. For a task that is
+            running or has failed, the time since which that is so.
+        every_ms: Its period in milliseconds, or 0.
+        runs: The runs that have started.
+        failures: The runs that raised or timed out, since an operator last retried it.
+        lost_runs: The consecutive runs during which the leader vanished.
+        key: The key that was passed to `Task.using`, or None.
+        queue: Likewise, the queue.
+        error: The last error as "Class: text", or an empty string. It may contain application data.
+    """
+
+    id: str
+    name: str
+    state: str
+    due_ms: int
+    every_ms: int = 0
+    runs: int = 0
+    failures: int = 0
+    lost_runs: int = 0
+    key: str | None = None
+    queue: str | None = None
+    error: str = ""
+
+
+class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):
+    """The tasks of a `Machine`, as its status counts them.
+
+    Attributes:
+        waiting: The tasks that are neither running nor failed, including the next run of each periodic one.
+        running: The tasks that are running.
+        failed: The tasks that wait for an operator to retry or cancel them.
+        held: True from a restore or a forced recovery until `Group.release_tasks`.
+        overdue_seconds: The longest time for which a due task has been waiting for a slot, or directly behind
+            the running task of its queue. Held and unknown tasks are left out.
+        size: The bytes that count towards the limit.
+        max_size: That limit, at which a command that enqueues a task fails.
+    """
+
+    waiting: int
+    running: int
+    failed: int
+    held: bool
+    overdue_seconds: float
+    size: int
+    max_size: int
+
+
+class TaskHealth(NamedTuple):
+    """The counts, and one example of each kind of trouble.
+
+    Attributes:
+        failed: Preferably one that had a queue.
+        failed_periodic: A periodic task whose last run has failed, and which goes on.
+    """
+
+    counts: TaskCounts
+    failed: TaskReport | None
+    failed_periodic: TaskReport | None
+    unknown: TaskReport | None
+    overdue: TaskReport | None

@@ -1,0 +1,109 @@
+"""``mosaik task``, and what the other commands show of tasks, against an embedded member."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.cli.test_schema import Project
+from tests.cli.test_schema import project as project
+from tests.groups.runtime.post_office import BROKEN, PASSWORD, reset
+from tests.groups.runtime.test_tasks import counts, post
+from tests.waiting import until
+
+OFFICE = "from tests.groups.runtime.post_office import Office as Shop"
+SHOP = """
+from dataclasses import dataclass
+from typing import Literal
+from mosaik import Machine, TaskRun, command, task
+
+@dataclass
+class Card:
+    kind: Literal["same as before", "new"]
+@task
+def charge(run: TaskRun, card: Card | None, spare: Card | None, cents: int = 1) -> None: ...
+@task(every=3600)
+def report(run: TaskRun) -> None: ...
+class Shop(Machine, name="shop", tasks=[charge, report]):
+    @command
+    def place(self) -> str:
+        return charge.using(after=3600).enqueue(None, None)
+"""
+
+
+async def test_commands_list_retry_and_cancel_tasks(project: Project) -> None:
+    reset()
+    BROKEN.add("\x1b[2J")
+    project.edit({}, OFFICE)
+    async with project.node() as group:
+        first, second, _ = [await post(group, "\x1b[2J", "ann") for _ in range(3)]
+        await until(lambda: counts(group).failed == 3)
+        _, row, error, more = (await project.run("task list --limit 1"))[1].splitlines()
+        id, name, state, _, *rest = row.split()
+        assert (id, name, state, *rest) == (first, "send", "failed", "1", "1", "0", "-", "ann")
+        assert error == r"  last error: ValueError: cannot send \x1b[2J"
+        assert "--limit 1" in more
+        assert json.loads((await project.run("task list --failed --json"))[1])[1]["id"] == second
+        status, text = await project.run("status --wait 0")
+        assert status == 0, "a failed task must not stop the rollout of its fix"
+        assert "tasks: 0 waiting, 0 running, 3 failed" in text
+        for line, expected in {"cancel": 2, f"cancel {first} --failed": 2, "retry x": 5}.items():
+            assert (await project.run(f"task {line}"))[0] == expected
+        BROKEN.clear()
+        assert await project.run(f"task cancel {first}") == (0, "cancelled 1 task\n")
+        assert await project.run("task retry --failed") == (0, "retried 2 tasks\n")
+        assert json.loads((await project.run("task release --json"))[1]) == {"released": False}
+
+
+async def test_secrets_of_a_task_and_of_its_returned_command_are_masked(project: Project) -> None:
+    reset()
+    project.edit({}, OFFICE)
+    async with project.node() as group:
+        await post(group, "good")
+        await until(lambda: not counts(group).size)
+        await group.backup("backup")
+    secret = PASSWORD.get_secret_value()
+    for line in (
+        "log dump backup",
+        "log dump backup --json",
+        "state history confirmed --from backup",
+    ):
+        _, text = await project.run(line)
+        assert "**********" in text
+        assert secret not in text
+        assert secret.encode().hex() not in text
+
+
+@pytest.mark.parametrize(
+    ("edit", "expected"),
+    [
+        ({}, "no changes"),
+        ({"= 1)": "= 2)"}, "free        default of charge(cents): 1 -> 2 (new tasks only)"),
+        ({"= 1)": "= 1, tip: int = 0)"}, "addition    argument charge(tip)"),
+        ({"int = 1": "str = ''"}, "needs mark  argument charge(cents) was changed"),
+        ({"report": "export"}, "addition    task export"),
+    ],
+)
+async def test_schema_file_and_check_name_tasks_plainly(
+    project: Project, edit: dict[str, str], expected: str
+) -> None:
+    project.edit({}, SHOP)
+    await project.dump()
+    project.edit(edit, SHOP)
+    _, text = await project.check()
+    assert expected in text
+    assert "@task:" not in text + Path("shop.json").read_text()
+
+
+async def test_schema_check_refuses_a_removed_task_while_it_has_calls(project: Project) -> None:
+    project.edit({}, SHOP)
+    async with project.node() as group:
+        id = (await group.execute(project.module.Shop.place())).result
+        assert await project.check("") == (0, "no changes\n")
+        project.edit({"charge": "bill", "report": "export"}, SHOP)
+        status, text = await project.check("")
+        assert status == 1
+        assert "needs mark  task charge was removed or renamed, but it has pending" in text
+        assert "@task(name='charge')" in text
+        await group.cancel_task(id)
+        assert (await project.check(""))[0] == 0
