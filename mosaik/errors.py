@@ -579,7 +579,7 @@ class AdditionNotInForce(VersionNotInForce, CommandFailed):
         """Return the error for a ``reason`` that names the addition, as in "it stores Order.note"."""
         return cls(
             f"not applied: {reason}, which is not in force yet. Restart every member with the new "
-            "code. Then group.upgrade() puts it in force, or names the members that block it"
+            "code. Then group.upgrade() puts it in force, or says what blocks it"
         )
 
 

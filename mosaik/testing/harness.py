@@ -5,7 +5,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
-from mosaik.errors import ERROR_RESULTS, ConfigError, GroupMismatch, Rejected, VersionNotInForce
+from mosaik.errors import (
+    ERROR_RESULTS,
+    ConfigError,
+    DuplicateKey,
+    GroupMismatch,
+    Rejected,
+    VersionNotInForce,
+)
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
@@ -198,10 +205,15 @@ class MachineHarness(Generic[C, Q, R]):
         end, runner = self.time_ms + round(seconds * 1000), self._runner
         while runner is not None and (timer := runner.next_timer()) and timer.due_ms <= end:
             self.time_ms = max(self.time_ms, timer.due_ms)
-            fire: Any = FireTimer(timer.key)
-            with suppress(Rejected):
-                self.execute(fire)
+            self._execute_without_caller(FireTimer(timer.key))
         self.time_ms = end
+
+    def _execute_without_caller(self, command: Any) -> None:
+        try:
+            self.execute(command)
+        except Rejected as rejection:
+            if isinstance(rejection, DuplicateKey):  # It has failed the timer or the task.
+                raise
 
     def tasks(self, *, failed: bool = False) -> list[HarnessTask]:
         """Return the pending tasks in the order of enqueueing, with the next run of each periodic one.
@@ -259,8 +271,7 @@ class MachineHarness(Generic[C, Q, R]):
                 raise execution.error
             self._outcome = outcome
         try:
-            with suppress(Rejected):
-                self.execute(self._outcome)
+            self._execute_without_caller(self._outcome)
         finally:
             if not TaskStore(runner.rows).count_running():
                 self._outcome = None

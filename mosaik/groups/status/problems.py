@@ -222,6 +222,12 @@ CATALOG: Final = {
         "The migration to version {version} failed with {error}, so the old version stays in force.",
         "The node's log has the traceback. Deploy a fix, or correct the data and run `mosaik upgrade`.",
     ),
+    "schema_failed": (
+        "warning",
+        "The new schema is not in force, because preparing it failed with {error}.",
+        "`mosaik upgrade` names the cause, such as two records in a new unique index. Correct the data "
+        "and run it again, or deploy a fix.",
+    ),
     "schemas_differ": (
         "warning",
         "No change of the schema is recorded until the members agree: {conflict}.",
@@ -365,7 +371,9 @@ def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if running.config.consensus.safe_mode:
         yield problem("safe_mode")
     elif failure := activation.failure:
-        yield problem("migration_failed", version=failure.version, error=failure.error)
+        is_migration = failure.version > running.host.applier.version
+        code = "migration_failed" if is_migration else "schema_failed"
+        yield problem(code, version=failure.version, error=failure.error)
     elif running.host.leader.runs_migrations and (version := activation.pending_version(view)):
         yield problem("migrating", version=version)
     if view.is_leader and (conflict := activation.rollout(view).describe_conflict()):

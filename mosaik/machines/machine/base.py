@@ -307,7 +307,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         timers.start(key, encoded, context.time_ms, after)
 
     def cancel(self, key: str) -> None:
-        """From a command, remove the timer with this key if there is one. See `schedule`.
+        """From a command, remove the timer with this key if there is one. A task needs `Task.cancel`.
 
         Raises:
             ConfigError: No command is running.

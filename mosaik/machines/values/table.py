@@ -71,6 +71,8 @@ class Table(MutableMapping[K, V]):
         """
         if limit is not None and limit < 0:
             raise ValueError(f"limit must be 0 or more, not {limit}")
+        cursor: Any = after
+        after = tuple(cursor) if type(after) is list else after  # JSON has no tuples.
         low = b"" if start is None else self._bound("start", start)
         high = AFTER if stop is None else self._bound("stop", stop)
         if prefix is not None:

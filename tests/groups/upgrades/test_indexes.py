@@ -33,6 +33,7 @@ async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(node
     await node.restart(INDEXED())
     with pytest.raises(VersionNotInForce, match=r"orders\['a'\] and orders\['b'\] both have 1"):
         await node.group.upgrade()
+    assert "schema_failed" in [it.code for it in (await node.group.inspect()).problems]
     with pytest.raises(VersionNotInForce, match=r"reads the index Shop\.by"):
         await read(node, "self.by")
     await node.restart(OLD())

@@ -137,3 +137,8 @@ def test_key_keeps_the_bytes_under_which_stored_rows_are_found() -> None:
     assert table_place_of(later).hex() == (
         "f6f27ffffe01400e666666666666ff3900fa0461041fe9767ffffb00e25b2ffcd4c00000"
     )
+
+
+def test_range_continues_after_a_cursor_that_json_has_made_a_list() -> None:
+    cursor: Any = ["a", 1]
+    assert list(Table({("a", 1): 1, ("a", 2): 2}).range(after=cursor)) == [(("a", 2), 2)]

@@ -32,6 +32,7 @@ from mosaik.errors import (
     CodecError,
     CommandFailed,
     ConfigError,
+    DuplicateKey,
     InternalError,
     Rejected,
     TimeLimitExceeded,
@@ -400,11 +401,16 @@ class Runner:
         if handler.method.retired <= version:
             text = f"{handler.method.name} was retired in version {handler.method.retired}"
             refusal = Rejected(f"the command {text}; update the caller")
+            if not has_caller and timer is None:
+                raise CodecError(f"the command {text}")
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(refusal))
         try:
             result = handler.run(self._machine, command)
             transaction.update_indexes(is_final=True)
         except Rejected as rejection:
+            # The application has not decided this, and no caller would learn of it.
+            if isinstance(rejection, DuplicateKey) and not has_caller:
+                raise
             transaction.access.require_sound_verdict(rejection)
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(detach(rejection)))
         except Exception as error:

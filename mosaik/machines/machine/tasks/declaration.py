@@ -140,8 +140,8 @@ class TaskRequest(Generic[P]):
         if runner is None or runner.current.transaction.access.is_query:
             raise ConfigError(
                 f"{name}.{verb}() works only in a command, on its own thread. Call it in a @command "
-                "method, and pass that to execute() or return it from a task. In a test, use "
-                "mosaik.testing.MachineHarness"
+                "method, and pass that to execute() or return it from a task. In a test, run the "
+                "command through mosaik.testing.MachineHarness, and not on an instance"
             )
         runner.current.transaction.access.check()
         if self._method.task_name not in runner.definition.tasks or not hasattr(

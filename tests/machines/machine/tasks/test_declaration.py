@@ -2,14 +2,25 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from functools import wraps
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 
-from mosaik import ConfigError, Machine, Rejected, TaskRun, command, query, task
+from mosaik import (
+    ConfigError,
+    DuplicateKey,
+    IndexOf,
+    Machine,
+    Rejected,
+    Table,
+    TaskRun,
+    command,
+    query,
+    task,
+)
 from mosaik.errors import CodecError
 from mosaik.testing import MachineHarness, check_machine
 from tests.machines.machine.tasks.support import SCRIPT, Bare, Office, Ticking, job, refuse
@@ -178,3 +189,24 @@ def test_check_machine_runs_no_task() -> None:
 
     check_machine(Eager, examples=2)
     assert not SCRIPT.runs
+
+
+class Billing(Office):
+    invoices: dict[int, Invoice] = {}
+    by_time: Annotated[Table[datetime, int], IndexOf("invoices", "at", unique=True)]
+
+    @command
+    def done(self, label: str) -> None:
+        self.invoices[len(self.invoices)] = Invoice({}, datetime(2030, 1, 1, tzinfo=UTC))
+        self.schedule(Billing.done(label), after=1, key=label)
+
+
+def test_duplicate_key_without_a_caller_fails_the_task_or_timer() -> None:
+    harness = MachineHarness(Billing)
+    harness.execute(Office.add_all(["a", "b"]))
+    with pytest.raises(DuplicateKey):
+        harness.run_tasks()
+    assert [it.arguments for it in harness.tasks(failed=True)] == [{"label": "b"}]
+    for _ in range(2):
+        with pytest.raises(DuplicateKey):
+            harness.advance(1)
