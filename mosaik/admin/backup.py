@@ -30,6 +30,7 @@ from mosaik.storage.backup.format import (
     truncate_header,
 )
 from mosaik.storage.data_dir.retired_keys import KeyFloor
+from mosaik.storage.data_dir.unrestored import known_groups
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.maintenance import inspect_log, list_groups, scan_inspected_log
@@ -87,7 +88,9 @@ def back_up_store(
             _warn_if_old(header, files)
         peer = headers[0].identity.peer
         path = backup_path(target, peer)
-        backup_header = BackupHeader.now(redacted, peer, hot=False)
+        backup_header = BackupHeader.now(
+            redacted, peer, hot=False, groups=known_groups(files.data_dir)
+        )
         with progress("backing up", sum(header.count for header in headers)) as advance:
             chunks = stream_backup(backup_header, logs, _inline_runner(advance), files.open)
             chunks = encrypt_backup(keys_in_use().keys, chunks)

@@ -65,7 +65,8 @@ def require_finished(headers: Sequence[LogHeader], url: str) -> None:
             (
                 f"the log of group {short(unfinished[0].identity.group)} is incomplete, "
                 "because `mosaik log copy` or `restore` was interrupted; remove this store "
-                "and repeat the command"
+                "and repeat the command. If the restore added to a store with other logs, discard only "
+                "its own, with `mosaik log reset --group ID`"
             ),
             url=url,
         )
@@ -85,20 +86,38 @@ def read_entries(
         raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
 
-def require_new_target(store: Store) -> None:
-    """Refuse a destination that is volatile (`ConfigError`) or has logs (`StorageMismatch`)."""
+def require_new_target(store: Store, adding: Sequence[LogIdentity] | None = None) -> None:
+    """Refuse a destination that is volatile (`ConfigError`) or has logs (`StorageMismatch`).
+
+    With ``adding``, only the logs of those groups count, unless they are empty and in no cluster.
+    """
     description = store.describe()
     if Capability.KILL_SAFE not in description.capabilities:
         raise ConfigError(
             f"{description.url} does not outlive this process; choose a durable store"
         )
-    if existing := store.logs():
+    existing = store.logs()
+    if adding is not None:
+        families = {(each.key, each.machine) for each in adding}
+        existing = [
+            each
+            for each in existing
+            if (each.key, each.machine) in families and not _is_blank(store, each.group)
+        ]
+    if existing:
         groups = ", ".join(short(identity.group) for identity in existing)
         raise StorageMismatch(
             f"the destination already has logs ({groups}), and a log is never overwritten; "
-            "use a new location, or set that store aside first",
+            "use a new location, or set that store aside first"
+            + (". `mosaik log reset --group ID` discards one log" if adding else ""),
             url=description.url,
         )
+
+
+def _is_blank(store: Store, group: bytes) -> bool:
+    record = store.shared.catalog.get(group)
+    has_entries = record.term_starts or record.last_pruned.index
+    return not (has_entries or record.hard_state.cluster_id or record.hard_state.quarantine)
 
 
 def warn_if_fenced(header: LogHeader) -> None:
@@ -298,12 +317,12 @@ def _copy_snapshot(
 
 
 @contextmanager
-def warn_if_incomplete(url: str) -> Generator[None]:
+def warn_if_incomplete(url: str, remedy: str = "Remove it") -> Generator[None]:
     """Warn that a store is incomplete if the block that fills it fails or is interrupted."""
     try:
         yield
     except BaseException:  # including Ctrl-C
         warn(
-            f"the store at {url} is incomplete: do not start a node on it. Remove it before you retry"
+            f"the store at {url} is incomplete: do not start a node on it. {remedy} before you retry"
         )
         raise

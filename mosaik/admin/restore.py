@@ -24,10 +24,13 @@ clusters have diverged. A new cluster may also start from a prefix of the log; s
 A snapshot is stored under the restored node's name before the log refers to it. For a new cluster it
 also gets the new cluster id, because a member installs only snapshots of its own cluster. Its
 configurations stay: like the entries that it replaces, they precede the new configuration.
+
+A restore may add logs to a store that holds other groups. The groups that the backup knows and the node
+lacks are recorded first, so that the node does not start them empty (`mosaik.storage.data_dir.unrestored`).
 """
 
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -58,7 +61,7 @@ from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
-from mosaik.primitives.ids import Digest, short
+from mosaik.primitives.ids import FAMILY_SIZE, Digest, short
 from mosaik.primitives.membership import (
     Configuration,
     GroupSettings,
@@ -79,6 +82,7 @@ from mosaik.storage.backup.format import (
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.data_dir.retired_keys import KeyFloor
 from mosaik.storage.data_dir.store_check import StoreCheck
+from mosaik.storage.data_dir.unrestored import Unrestored, known_groups
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.registry import open_storage
 from mosaik.storage.store.batch import STORE_ID_SIZE
@@ -187,8 +191,12 @@ def read_config(
 def reconfigured_settings(
     log: GroupLog[Any], snapshot: SnapshotRef | None, header: LogHeader
 ) -> GroupSettings | None:
-    """Return the log's newest settings if a new cluster keeps them: if reconfigured, or with key limits."""
-    configuration = read_config(log, snapshot, max(header.hard_state.configs, default=0))
+    """Return the `kept_settings` of the log's newest configuration."""
+    return kept_settings(read_config(log, snapshot, max(header.hard_state.configs, default=0)))
+
+
+def kept_settings(configuration: Configuration | None) -> GroupSettings | None:
+    """Return the settings if a new cluster keeps them: if reconfigured, or with key limits."""
     settings = configuration.settings if configuration is not None else None
     return settings if settings is not None and (settings.timeouts or settings.key_limits) else None
 
@@ -237,12 +245,14 @@ class RestoreResult(NamedTuple):
     """A restored store's URL without a password, the peer id of its node, and its logs.
 
     ``snapshots`` is the URL of the snapshot store that was written to, or "".
+    ``missing`` has the groups that the backup knew, and that the store still lacks.
     """
 
     url: str
     peer: bytes
     logs: list[LogHeader]
     snapshots: str = ""
+    missing: Sequence[bytes] = ()
 
 
 def warn_if_unencrypted(backup: Path) -> None:
@@ -251,20 +261,25 @@ def warn_if_unencrypted(backup: Path) -> None:
         warn(f"{backup} is not encrypted, so the key does not show that it is genuine")
 
 
-def select_new_clusters(contents: BackupContents, prefixes: Sequence[str]) -> list[bytes]:
+def select_new_clusters(
+    contents: BackupContents, prefixes: Sequence[str], *, all_groups: bool = False
+) -> list[bytes]:
     """Return the groups of a backup for which to force a new cluster.
 
-    ``prefixes`` are of hex group ids, and may be empty if the backup holds only one group.
+    ``prefixes`` are of hex group ids, and may be empty if the backup holds only one group, or with
+    ``all_groups``.
     """
     headers = {header.identity.group: header for header in contents.logs}
     groups = [*headers]
+    if prefixes and all_groups:
+        raise ConfigError("pass either --group or --all-groups, not both")
     if prefixes:
         groups = [group for prefix in prefixes for group in select_groups(groups, prefix)]
-    elif len(groups) > 1:
+    elif len(groups) > 1 and not all_groups:
         raise ConfigError(
             f"the backup holds the logs of {len(groups)} groups ({', '.join(map(short, groups))}); select "
-            "those that lost their quorum with --group. The others are restored as new replicas of their "
-            "existing clusters"
+            "those that lost their quorum with --group, or pass --all-groups. The others are restored as new "
+            "replicas of their existing clusters"
         )
     for group in groups:
         force_new_cluster(headers[group], 0)  # a dry run, to fail before anything is written
@@ -272,7 +287,7 @@ def select_new_clusters(contents: BackupContents, prefixes: Sequence[str]) -> li
 
 
 def restore_store(
-    backup: Path,
+    backup: Path | Mapping[bytes, Path],
     contents: BackupContents,
     url: str,
     *,
@@ -283,13 +298,17 @@ def restore_store(
     allow_group_access: bool = False,
     progress: ProgressTracker = no_progress,
 ) -> RestoreResult:
-    """Create a store from a backup, with a new replica id for each log, and verify it.
+    """Add a backup's logs to a new or existing store, with a new replica id for each, and verify them.
 
+    ``backup`` is the file that holds ``contents``, or the file of each group.
     A node key is created in ``data_dir`` if there is none. Without a directory, the store belongs to
     the node that was backed up. Each of ``new_clusters`` starts with this node as the only voter.
     Those with one of ``rewinds`` start from its point.
     """
-    refuse_old_backup(backup, contents.logs)
+    groups = [header.identity.group for header in contents.logs]
+    paths = dict.fromkeys(groups, backup) if isinstance(backup, Path) else backup
+    for header in contents.logs:
+        refuse_old_backup(paths[header.identity.group], [header])
     plans = {each.header.identity.group: each for each in rewinds}
     require_file_owner(url, data_dir=data_dir)
     files = SnapshotFiles(url, data_dir, snapshots)
@@ -301,7 +320,12 @@ def restore_store(
         store = open_storage(url, peer=peer, data_dir=data_dir)
     with closing(store):
         redacted = store.describe().url
-        require_new_target(store)
+        require_new_target(store, [header.identity for header in contents.logs])
+        others = [each.group for each in store.logs() if each.group not in paths]
+        remedy = "Remove it"
+        if others:
+            remedy = f"Run `mosaik log reset --group ID` for {', '.join(map(short, groups))}"
+        missing = _record_missing(contents.header.groups, [*groups, *others], files.data_dir)
         for header in with_snapshot:
             # The node's previous store may still exist. Resetting it must not delete the new snapshot.
             if files.list_valid(identity := as_new_replica(header, peer).identity):
@@ -310,14 +334,14 @@ def restore_store(
             _retire_keys(header, files.data_dir)
         whole = [header for header in contents.logs if header.identity.group not in plans]
         total = sum(header.count for header in whole) + sum(each.header.count for each in rewinds)
-        with warn_if_incomplete(redacted), progress("restoring", total) as advance:
+        with warn_if_incomplete(redacted, remedy), progress("restoring", total) as advance:
             # Quarantine all logs first: a node that finds no log for a group creates an empty one.
             for header in contents.logs:
                 begin_log(store, as_new_replica(header, peer))
             logs = [
                 restore_log(
                     store,
-                    backup,
+                    paths[header.identity.group],
                     header,
                     peer,
                     files,
@@ -331,7 +355,7 @@ def restore_store(
 
     # Reopen the store, to verify what a node will actually find.
     with (
-        warn_if_incomplete(redacted),
+        warn_if_incomplete(redacted, remedy),
         closing(open_storage(url, peer=peer, data_dir=data_dir)) as store,
     ):
         with progress("verifying", sum(header.count for header in logs)) as advance:
@@ -343,7 +367,22 @@ def restore_store(
             for header in logs:
                 check = StoreCheck(data_dir.absolute(), header.identity)
                 check.adopt(url, store.log(header.identity))
-    return RestoreResult(redacted, peer, logs, files.url if with_snapshot else "")
+    return RestoreResult(redacted, peer, logs, files.url if with_snapshot else "", missing)
+
+
+def _record_missing(
+    known: Sequence[bytes], present: Sequence[bytes], data_dir: Path | None
+) -> list[bytes]:
+    """Keep the node from starting a known group empty, and return the groups that the store lacks."""
+    families = {group[-FAMILY_SIZE:] for group in present}
+    missing = [group for group in known if group[-FAMILY_SIZE:] not in families]
+    if data_dir is not None:
+        # The manifest already guards the logs that it expects.
+        for group in {*missing} - {*known_groups(data_dir)}:
+            Unrestored(data_dir).add(group)
+    elif missing:
+        warn("without --data-dir, nothing keeps a new node from starting the missing groups empty")
+    return missing
 
 
 def _retire_keys(header: LogHeader, data_dir: Path | None) -> None:

@@ -16,7 +16,7 @@ Three things must not go back:
 * **Retired group keys.** They are in the log's header, which every restore honors.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -86,7 +86,7 @@ class Rewind(NamedTuple):
 
 
 def plan_rewinds(
-    backup: Path,
+    files: Mapping[bytes, Path],
     contents: BackupContents,
     new_clusters: Collection[bytes],
     until: Point | None,
@@ -107,7 +107,10 @@ def plan_rewinds(
             "one group"
         )
     with progress("finding the point", sum(header.count for header in headers)) as advance:
-        return [_plan(backup, each, until, advance, hot=contents.header.hot) for each in headers]
+        return [
+            _plan(files[each.identity.group], each, until, advance, hot=contents.header.hot)
+            for each in headers
+        ]
 
 
 class _Position:

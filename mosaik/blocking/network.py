@@ -19,6 +19,7 @@ from mosaik.blocking.handle import (
     read,
     reads,
     unwrap,
+    waits,
 )
 from mosaik.blocking.loop import current
 from mosaik.blocking.streams import Streams
@@ -131,6 +132,8 @@ class Network(Closing[aio.Network]):
 
 class Groups(Handle[manager.Groups]):
     """The groups of a node. `Network.groups` returns it."""
+
+    backup = waits(manager.Groups.backup)
 
     def with_key(self, key: GroupKey) -> KeyStage:
         """Start joining the group that has this key; see `mosaik.groups.builder`."""

@@ -164,11 +164,15 @@ def format_pending(report: GroupReport) -> list[str]:
 
 
 def format_problems(report: GroupReport) -> list[str]:
-    """Format the store's unserved logs and each problem with its remedy, after empty lines."""
+    """Format the notes on the store and each problem with its remedy, after empty lines."""
     lines: list[str] = []
     if report.log is not None and report.log.unserved:
         groups = ", ".join(group[:10] for group in report.log.unserved)
         lines += ["", *wrap(printable(f"unserved logs: {groups}"), _WIDTH, subsequent_indent="  ")]
+    if report.log is not None and report.log.shared_with:
+        peers = ", ".join(peer[:10] for peer in (report.peer, *report.log.shared_with))
+        text = printable(f"These members share one database server, and fail together: {peers}")
+        lines += ["", *wrap(text, _WIDTH, subsequent_indent="  ")]
     for problem in report.problems:
         text = printable(f"{problem.severity}: {problem.message} {problem.remedy}")
         lines += ["", *wrap(text, _WIDTH, subsequent_indent="  ", break_on_hyphens=False)]

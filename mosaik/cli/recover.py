@@ -41,7 +41,7 @@ _NO_LOSS: Final = (
     "Check that the lost nodes did not keep serving after these nodes stopped.",
 )
 _POSSIBLE_LOSS: Final = (
-    "COMMANDS MAY BE LOST: acknowledged writes that none of these stores holds are gone.",
+    "COMMANDS MAY BE LOST: acknowledged writes that none of these nodes holds are gone.",
 )
 
 
@@ -86,8 +86,8 @@ def plan(
 ) -> None:
     """Plan a new cluster from the surviving stores.
 
-    URLS are all surviving stores, or copies of them. The most up-to-date log is chosen, and the plan says
-    whether it may lack acknowledged writes.
+    URLS are all surviving stores, or copies of them. The newest log or snapshot is chosen, and the plan
+    says which entries are lost.
 
     Changes no entry, term or vote, but the storage engine may run its crash recovery.
     """
@@ -215,23 +215,26 @@ def _plan_table(recovery: RecoveryPlan) -> list[str]:
             "chosen" if recovery.is_chosen(store) else "reset" if store.peer else "delete by hand"
         )
         last = f"{store.last_index} (term {store.last_term})" if store.store else "unknown"
+        if store.saved_index:
+            last = f"{store.saved_index} (term {store.saved_term}, snapshot)"
         voter = "yes" if store.voter else "no"
         rows.append((store.peer[:10] or "unknown", last, voter, action, store.url))
     return [f"group {recovery.group[:10]}, cluster {recovery.cluster_id[:10]}", *format_table(rows)]
 
 
 def _plan_notes(recovery: RecoveryPlan) -> Iterator[str]:
-    chosen = next(filter(recovery.is_chosen, recovery.surviving_stores))
     for store in recovery.surviving_stores:
         if store.problem:
             yield f"{store.url} is unusable: {store.problem}"
+        elif store.saved_index:
+            yield f"{store.url} ends at entry {store.last_index}, but its node has saved a newer state"
         elif store.suspect:
             truncated = " and will be truncated there" if recovery.is_chosen(store) else ""
             yield (
                 f"{store.url} is corrupt after entry {store.last_index}{truncated}; the corrupt entries may "
                 "have been acknowledged"
             )
-        is_ahead = (store.last_term, store.last_index) > (chosen.last_term, chosen.last_index)
+        is_ahead = store.position > recovery.position
         if is_ahead and not recovery.is_chosen(store):
             yield (
                 f"{store.url} holds entries up to {store.last_index} (term {store.last_term}), WHICH WILL BE "
@@ -239,19 +242,35 @@ def _plan_notes(recovery: RecoveryPlan) -> Iterator[str]:
             )
         if store.stale and not store.problem:
             yield f"{store.url} was rolled back: {store.stale}"
-        if store.no_watermark and not store.problem:
+        if store.unsearched and not store.problem:
             yield f"{store.url} may have been rolled back: it has no watermark to check against"
+    if unsearched := [each.peer[:10] for each in recovery.surviving_stores if each.unsearched]:
+        yield f"data directories not found on this host: {', '.join(unsearched)}"
     if recovery.lost_voters:
         yield f"lost voters: {', '.join(recovery.lost_voters)}"
     if learners := recovery.possibly_promoted_learners:
         yield f"lost or corrupt learners that may have been promoted: {', '.join(learners)}"
+    yield _describe_end(recovery)
+    is_remote = any(each.no_watermark for each in recovery.surviving_stores)
+    if unsearched or (recovery.lost_indexes and is_remote):
+        yield "If a node has logged that it saved a later index, plan again with its --snapshots."
     yield from _NO_LOSS if recovery.complete else _POSSIBLE_LOSS
+
+
+def _describe_end(recovery: RecoveryPlan) -> str:
+    kept = f"The new cluster keeps the entries up to {recovery.position.index}."
+    if recovery.lost_indexes is None:
+        return kept if recovery.complete else f"{kept} No later one is known."
+    first, last = recovery.lost_indexes
+    lost = f"ENTRY {first} IS" if first == last else f"ENTRIES {first} TO {last} ARE"
+    return f"{kept} {lost} LOST."
 
 
 def _consequences(recovery: RecoveryPlan, is_chosen: bool) -> Iterator[str]:
     if is_chosen:
         yield "This log will start a new cluster. The lost voters' logs can never rejoin it."
         yield "Acknowledged writes that only they held will be lost permanently."
+        yield _describe_end(recovery)
     else:
         yield f"This log will be discarded in favor of the one at {recovery.chosen}."
         yield "Apply the plan to that store first."

@@ -78,7 +78,7 @@ from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
 from mosaik.state import RowChange, State, StateReader
 from mosaik.storage.backup.file import backup_path, write_backup
-from mosaik.storage.backup.format import check_backup, verify_stream
+from mosaik.storage.backup.format import verify_stream
 from mosaik.storage.backup.point import parse_point
 from mosaik.transport.contract import CloseReason, Link, Transport
 
@@ -281,13 +281,14 @@ class Operator:
 
     @staticmethod
     async def restore(
-        backup: str | os.PathLike[str],
+        backup: str | os.PathLike[str] | Sequence[str | os.PathLike[str]],
         url: str,
         *,
         data_dir: str | os.PathLike[str],
         new_cluster: bool = False,
         until: int | datetime | str | None = None,
         groups: Sequence[str] = (),
+        all_groups: bool = False,
         snapshots: str | None = None,
         encryption_key: EncryptionKey | None = None,
         dry_run: bool = False,
@@ -297,8 +298,8 @@ class Operator:
         It needs no connection, so call it on the class. Cancelling the call does not stop the restore.
 
         Args:
-            backup: A file on this host. It is not changed.
-            url: The new store's URL, or the name of a backend.
+            backup: A file on this host, a directory of ``*.backup`` files, or a list of either.
+            url: The store's URL, or the name of a backend. It may hold other groups already.
             data_dir: The node's data directory. It is created if necessary.
             new_cluster: Start a new cluster with this node as the only voter. Otherwise the node joins
                 the existing cluster as a new replica. A new cluster holds its tasks until `release_tasks`.
@@ -306,6 +307,7 @@ class Operator:
                 Revoked credentials and retired keys stay so.
             groups: With ``new_cluster``, the hex ids of the groups to which it applies, or prefixes of
                 them. It is needed if the backup holds several.
+            all_groups: Apply ``new_cluster`` to every group, instead of listing them.
             snapshots: The URL of the node's snapshot store, unless that is in ``data_dir``.
             encryption_key: Decrypts the backup, and encrypts the new store.
             dry_run: Check the backup and the point, and write nothing.
@@ -323,22 +325,26 @@ class Operator:
             raise ConfigError("encryption_key takes a key, such as EncryptionKey.from_file(path)")
         if groups and (isinstance(groups, str) or not new_cluster):
             raise ConfigError("groups must be a list of ids, and requires new_cluster=True")
+        if all_groups and not new_cluster:
+            raise ConfigError("all_groups requires new_cluster=True")
 
         def run() -> list[RewindReport]:
             # Other operations need none of the offline tools, which are slow to import.
-            from mosaik.admin.old_data import refuse_old_backup
-            from mosaik.admin.restore import restore_store, select_new_clusters, warn_if_unencrypted
+            from mosaik.admin.backup_set import check_backups
+            from mosaik.admin.restore import restore_store, select_new_clusters
 
-            path = Path(backup)
+            named = [backup] if isinstance(backup, str | os.PathLike) else backup
             with using_keys((encryption_key,) if encryption_key else ()):
-                contents = check_backup(path)
-                refuse_old_backup(path, contents.logs)
-                warn_if_unencrypted(path)
-                clusters = select_new_clusters(contents, groups) if new_cluster else []
-                rewinds = plan_rewinds(path, contents, clusters, point)
+                files, contents = check_backups([Path(each) for each in named])
+                clusters = (
+                    select_new_clusters(contents, groups, all_groups=all_groups)
+                    if new_cluster
+                    else []
+                )
+                rewinds = plan_rewinds(files, contents, clusters, point)
                 if not dry_run:
                     restore_store(
-                        path,
+                        files,
                         contents,
                         url,
                         data_dir=Path(data_dir),
@@ -644,6 +650,17 @@ def _list_groups(groups: Iterable[HostedGroup]) -> str:
 async def fetch_schema(operator: Operator, commands: Iterable[str]) -> RecordedSchema:
     """Return the schema in force for ``mosaik schema check``, with what holds ``commands``."""
     return await operator._change(operations.GetSchema(tuple(commands)), RecordedSchema)  # pyright: ignore[reportPrivateUsage]
+
+
+async def find_groups(operator: Operator, member: str | None) -> list[Digest]:
+    """Return the ids of all groups with the operator's key, for ``mosaik backup --all-groups``."""
+    groups = operator._groups  # pyright: ignore[reportPrivateUsage]
+    try:
+        (await operator._find(member)).link.close()  # pyright: ignore[reportPrivateUsage]
+    except ConfigError:
+        if len(groups) <= 1:
+            raise
+    return sorted(groups)
 
 
 def _is_unknown_request(error: Exception) -> bool:

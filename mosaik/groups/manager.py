@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Sequence
+from contextlib import aclosing
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
@@ -24,6 +27,7 @@ from mosaik.groups.group import BorrowedGroup, Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_uses import KeyUse
 from mosaik.groups.runtime import closing
+from mosaik.groups.runtime.backup import stream_groups
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
@@ -32,6 +36,7 @@ from mosaik.groups.status.roster import Roster
 from mosaik.machines.protocol.isolation import warn_of_ignored_context
 from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
+from mosaik.storage.backup.file import write_backup
 from mosaik.tickets.validator import TicketValidator, has_same_keys
 from mosaik.transport.contract import CloseReason
 
@@ -151,6 +156,34 @@ class Groups:
         else:
             _require_same(running, config, machine, storage)
         return Group(running)
+
+    async def backup(self, path: str | os.PathLike[str], *, history: bool = False) -> int:
+        """Write all durable groups and collections that run on this node to one new file.
+
+        Each holds every command that was acknowledged before the call, but they are read one after the
+        other. A group that is closed now is only named, so that a restored node does not start it empty.
+
+        Args:
+            path: The file to create.
+            history: As for `Group.backup`.
+
+        Returns:
+            The size of the file in bytes.
+
+        Raises:
+            ConfigError: No group with a durable store runs on this node.
+            StorageError: One of the groups has failed or cannot be backed up; see `Group.backup`. No
+                file is left.
+        """
+        # Only an open store tells whether it is durable. A closed one fails the backup.
+        groups = [each for each in self._roster.groups() if not (each.opened and each.is_volatile)]
+        if not groups:
+            raise ConfigError(
+                "no group with a durable store runs on this node; join the groups first, or call "
+                "backup() on a group in memory"
+            )
+        async with aclosing(stream_groups(groups, history)) as pieces:
+            return await write_backup(Path(path), pieces)
 
     def validators(self) -> list[TicketValidator]:
         """Return the ticket validators of all groups that run on this node."""

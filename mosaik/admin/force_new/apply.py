@@ -8,18 +8,20 @@ replica gets the new store id that the plan names, which shows that the plan was
 cluster id keeps old messages out: an old voter that returns after all is refused.
 
 A snapshot is rewritten with the new cluster id before that transaction, so that new members can
-install it.
+install it. If it is newer than the log, the same transaction replaces the log with it.
 
 The plan's other stores are emptied, their snapshots are deleted, and their nodes join as new replicas.
 
 A store is identified by its replica id and not by its URL, because the plan may have been made from
-copies. A store that has changed since the plan was made is left untouched.
+copies. A store that has changed since the plan was made is left untouched. So is one whose node has saved a
+newer state than the plan keeps: the plan may have been made on a host that does not have it.
 """
 
 from contextlib import suppress
 
 import msgspec
 
+from mosaik.admin.force_new.outside import SavedState, find_saved_state, recorded_snapshots
 from mosaik.admin.force_new.plan import RecoveryPlan
 from mosaik.admin.force_new.survey import (
     SurvivingStore,
@@ -28,10 +30,16 @@ from mosaik.admin.force_new.survey import (
     find_snapshot,
 )
 from mosaik.admin.progress import ProgressCallback, ignore_progress
-from mosaik.admin.restore import force_new_cluster, last_time_ms, reconfigured_settings
+from mosaik.admin.restore import (
+    force_new_cluster,
+    kept_settings,
+    last_time_ms,
+    reconfigured_settings,
+)
 from mosaik.admin.snapshots import SnapshotFiles
-from mosaik.errors import ConfigError, CorruptEntry, StorageMismatch
-from mosaik.storage.backup.format import intact_header, truncate_header
+from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageMismatch
+from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.storage.backup.format import intact_header, replace_by_snapshot, truncate_header
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log, list_groups, reset_log, start_new_cluster
 from mosaik.storage.store.state import log_id_of
@@ -66,18 +74,47 @@ def apply_plan(
                 return False
             _ = reset_log(engine, group)
             return True
+        saved = None
         if recorded.store:
             _require_unchanged(engine, group, recorded)
+            log = inspect_log(engine, group).log
+            saved = find_saved_state(url, [snapshots] if snapshots else [], engine, log)
+        is_newer = saved is not None and saved.position > plan.position
+        if is_newer and not recorded.problem:
+            raise StorageMismatch(
+                f"this node has a snapshot of entries after {plan.position.index}, which the plan would "
+                "lose. Make a new plan on this host, or with --snapshots. Leave out a store that this "
+                "plan has changed already, and run `mosaik log reset` on it",
+                url=engine.url,
+            )
         if not plan.is_chosen(recorded):
-            _empty_log(engine, group, files)
+            _empty_log(engine, group, None if is_newer else files)
             return True
+        inspected = inspect_log(engine, group)
+        ref: SnapshotRef | None
         # Verify again: the plan may have read a copy, and all other logs are discarded for this
         # one.
-        inspected = inspect_log(engine, group)
-        if problem := find_problem(inspected) or find_corruption(inspected, report):
+        if recorded.saved_index:
+            ref, source = _require_saved(saved, plan)
+        elif problem := find_problem(inspected) or find_corruption(inspected, report):
             raise CorruptEntry(0, f"{problem}; make a new plan", url=engine.url)
-        _start_new_cluster(engine, group, bytes.fromhex(plan.new_store), files)
+        else:
+            place = next(iter(recorded_snapshots(engine)), None)
+            source = files if files.is_located else SnapshotFiles(url, url=place, keys=engine.keys)
+            ref = find_snapshot(inspected.log, source)
+        ref = _start_new_cluster(engine, group, bytes.fromhex(plan.new_store), ref, source)
+        if ref is not None and files.is_located:
+            files.discard(inspected.log.identity, keep=ref)
     return True
+
+
+def _require_saved(saved: SavedState | None, plan: RecoveryPlan) -> SavedState:
+    if saved is None or saved.position != plan.position:
+        raise SnapshotUnavailable(
+            f"the plan continues from this node's snapshot up to entry {plan.position.index}, which was "
+            "not found; apply it on that node's host, or pass its snapshot store with --snapshots URL"
+        )
+    return saved
 
 
 def _identify(plan: RecoveryPlan, engine: EngineStore) -> tuple[SurvivingStore, bool]:
@@ -160,33 +197,37 @@ def _require_unchanged(engine: EngineStore, group: bytes, recorded: SurvivingSto
         )
 
 
-def _empty_log(engine: EngineStore, group: bytes, files: SnapshotFiles) -> None:
+def _empty_log(engine: EngineStore, group: bytes, files: SnapshotFiles | None) -> None:
     log = None
     with suppress(CorruptEntry):
         log = inspect_log(engine, group).log
     _ = reset_log(engine, group)
-    if log is not None and log.snapshot is not None:
+    if files is not None and log is not None and log.snapshot is not None:
         files.discard(log.identity)
 
 
 def _start_new_cluster(
-    engine: EngineStore, group: bytes, store: bytes, files: SnapshotFiles
-) -> None:
+    engine: EngineStore, group: bytes, store: bytes, ref: SnapshotRef | None, files: SnapshotFiles
+) -> SnapshotRef | None:
+    """Continue the log, or ``ref`` if that is newer. Return the new cluster's snapshot."""
     log = inspect_log(engine, group).log
     # Drop the hard state's references to entries in a suspect tail.
     header = truncate_header(intact_header(log.identity, log), log.last_id)
-    ref = find_snapshot(log, files)
+    if ref is not None and ref.last_included.cursor > log.last_id.cursor:
+        header, time_ms = replace_by_snapshot(header, ref), ref.metadata.time_ms
+        settings = kept_settings(ref.metadata.configs[-1][1])
+    else:
+        time_ms, settings = last_time_ms(log, ref), reconfigured_settings(log, ref, header)
     new_state = msgspec.structs.replace(
         header.hard_state, store=store, incarnation=0, voted_for=None, bootstrap_proposal=None
     )
     replica_header = msgspec.structs.replace(header, hard_state=new_state)
-    settings = reconfigured_settings(log, ref, header)
-    new_header, entry = force_new_cluster(replica_header, last_time_ms(log, ref), settings)
+    new_header, entry = force_new_cluster(replica_header, time_ms, settings)
     assert new_header.last_id == log_id_of(entry)
     if ref is not None:
         cluster_id = new_header.hard_state.cluster_id
         metadata = msgspec.structs.replace(ref.metadata, cluster_id=cluster_id)
         ref = files.rewrite(log.identity, ref, log.identity, metadata)
-    start_new_cluster(engine, group, new_header.hard_state, entry, ref)
-    if ref is not None:
-        files.discard(log.identity, keep=ref)
+    replaces_log = header.last_id != log.last_id
+    start_new_cluster(engine, group, new_header.hard_state, entry, ref, replaces_log=replaces_log)
+    return ref

@@ -19,6 +19,10 @@ A log with a suspect tail (corrupt only after the last entry known to be acknowl
 chosen, and continues up to the corruption. But it does not count as a surviving voter in the
 argument above.
 
+A snapshot that is newer than its node's log competes in place of that log, by its last entry. A node saves
+one when its store was rolled back (`mosaik.admin.force_new.outside`). Its entries were committed, so there
+is no plan if the chosen log went on without them.
+
 Only the chosen log needs its snapshot. If that is missing, there is no plan: choosing a shorter log
 instead would discard commands, perhaps only because the operator did not name the snapshot store.
 """
@@ -45,6 +49,7 @@ from mosaik.errors import ConfigError, SnapshotUnavailable
 from mosaik.primitives.membership import Role, next_store_id
 from mosaik.primitives.position import Cursor
 from mosaik.storage.store.batch import STORE_ID_SIZE
+from mosaik.storage.store.state import term_at
 
 _VERSION: Final = 2
 #: The maximum size of a plan file, in bytes.
@@ -68,6 +73,8 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
             surviving voter, and no learner may have been promoted. The log then holds every
             acknowledged command, unless the lost voters had removed a surviving one without its
             knowledge: a removal is committed by the remaining voters alone.
+        lost_indexes: The first and the last index that a member is known to have held, and that the
+            chosen state lacks. They may have been acknowledged. None if no such index is known.
     """
 
     version: int
@@ -81,6 +88,13 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     lost_voters: list[Text]
     possibly_promoted_learners: list[Text]
     complete: bool
+    lost_indexes: tuple[int, int] | None = None
+
+    @property
+    def position(self) -> Cursor:
+        """The last entry that the new cluster keeps."""
+        chosen = filter(self.is_chosen, self.surviving_stores)
+        return max((each.position for each in chosen), default=Cursor())
 
     def is_chosen(self, store: SurvivingStore) -> bool:
         return (store.peer, store.store) == (self.peer, self.store)
@@ -136,9 +150,12 @@ def make_plan(
             )
         )
     best = _choose(eligible)
+    _require_applied_kept(best, eligible)
     present = {each.record.id: each for each in eligible}
     reliable = {
-        id_ for id_, each in present.items() if not (each.record.suspect or each.record.stale)
+        id_
+        for id_, each in present.items()
+        if not (each.record.suspect or each.record.stale or each.record.saved_index)
     }
     complete = not any(each.has_lost_config or each.record.no_watermark for each in eligible)
     voters: set[ReplicaId] = set()
@@ -158,6 +175,7 @@ def make_plan(
         )
         lost |= members - {*present}
     learners -= reliable | voters
+    complete &= not learners
     survivors = [
         msgspec.structs.replace(each.record, voter=each.record.id in voters) for each in logs
     ]
@@ -172,7 +190,8 @@ def make_plan(
         surviving_stores=survivors,
         lost_voters=_abbreviate(lost),
         possibly_promoted_learners=_abbreviate(learners),
-        complete=complete and not learners,
+        complete=complete,
+        lost_indexes=None if complete else _lost_indexes(best.record.position, logs),
     )
 
 
@@ -180,7 +199,11 @@ def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
     """Return the most up-to-date log. Among equal ones, prefer one with a usable snapshot."""
     best = max(
         eligible,
-        key=lambda each: (each.record.last_term, each.record.last_index, not each.snapshot_problem),
+        key=lambda each: (
+            each.record.position,
+            not each.snapshot_problem,
+            not each.record.saved_index,
+        ),
     )
     if best.snapshot_problem:
         raise SnapshotUnavailable(
@@ -191,6 +214,29 @@ def _choose(eligible: Sequence[SurveyedLog]) -> SurveyedLog:
     return best
 
 
+def _require_applied_kept(best: SurveyedLog, eligible: Sequence[SurveyedLog]) -> None:
+    """Refuse a log that voters continued after they had restarted on rolled-back stores."""
+    state = None if best.record.saved_index else best.state
+    for each in eligible:
+        term, index = each.applied
+        is_replaced = state is not None and term_at(state, index) not in (None, term)
+        if is_replaced or index > best.record.position.index:
+            raise ConfigError(
+                f"the node of {each.record.url} has a snapshot up to entry {index} of term {term}, but "
+                f"{best.record.url} continued without that entry. The two cannot be merged. To keep the "
+                "snapshot, make the plan without the stores that continued, and run `mosaik log reset` on "
+                "them. To keep their log, move that snapshot away"
+            )
+
+
+def _lost_indexes(end: Cursor, logs: Sequence[SurveyedLog]) -> tuple[int, int] | None:
+    known = [each.reached for each in logs]
+    known += [acked for each in logs for _, acked in each.acked_positions]
+    # A longer log of an earlier term ends with entries that were never committed.
+    last = max((each.index for each in known if each.term >= end.term), default=0)
+    return (end.index + 1, last) if last > end.index else None
+
+
 def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> None:
     """Refuse to discard any log while a quorum survives, even if some of its entries need repair."""
     usable = [each for each in logs if each.repairable or each.record.problem in ("", FENCED)]
@@ -199,7 +245,7 @@ def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> N
         return
     newest = max(
         named,
-        key=lambda each: (each.record.last_term, each.record.last_index, each.record.suspect),
+        key=lambda each: (each.record.position, each.record.suspect),
     )
     voters = replica_ids(newest.configurations[-1].voters)
     # A suspect tail may exist on no other replica. Corrupt entries before it were acknowledged, so
@@ -209,7 +255,7 @@ def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> N
         for each in usable
         if (each.repairable or not each.record.suspect)
         and not each.record.stale
-        and not (rolled_back and each.record.no_watermark)
+        and not (rolled_back and (each.record.no_watermark or each.record.saved_index))
     }
     surviving = [counting[each] for each in voters if each in counting]
     if len(surviving) <= len(voters) // 2:
@@ -221,7 +267,7 @@ def _require_quorum_lost(logs: Sequence[SurveyedLog], *, rolled_back: bool) -> N
             "recover repair` while they are stopped; only if both fail, make the plan "
             "without the corrupt stores"
         )
-    if any(each.no_watermark for each in surviving):
+    if any(each.no_watermark or each.saved_index for each in surviving):
         advice += (
             ". But if the nodes report that their stores were rolled back or lack "
             "acknowledged data, the server was restored from a backup: stop them all "

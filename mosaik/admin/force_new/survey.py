@@ -8,6 +8,12 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from mosaik.admin.force_new.outside import (
+    SavedState,
+    find_saved_state,
+    read_mark,
+    recorded_snapshots,
+)
 from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.restore import is_bootstrapped, read_config
@@ -25,6 +31,7 @@ from mosaik.storage.store.maintenance import (
     list_groups,
     scan_inspected_log,
 )
+from mosaik.storage.store.state import LogState
 from mosaik.storage.store.store import EngineStore
 from mosaik.storage.url import StorageURL
 
@@ -53,6 +60,10 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
             count as a surviving voter. Empty if there is none.
         problem: Why the store can neither be chosen nor count as a surviving voter. Empty if it
             can.
+        saved_term: The term of the last entry in a snapshot that is newer than the log, or 0.
+        saved_index: The index of that entry, or 0. The snapshot then takes the place of the log.
+        unsearched: Whether the store is on a server, and neither its node's data directory nor a newer
+            snapshot was found. The node may have saved a state that the plan does not know.
     """
 
     url: Text
@@ -68,6 +79,16 @@ class SurvivingStore(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     no_watermark: bool = False
     stale: Text = ""
     problem: Text = ""
+    saved_term: int = 0
+    saved_index: int = 0
+    unsearched: bool = False
+
+    @property
+    def position(self) -> Cursor:
+        """The last entry of the node's newest state, be that its log or a snapshot."""
+        return max(
+            Cursor(self.last_term, self.last_index), Cursor(self.saved_term, self.saved_index)
+        )
 
     @property
     def id(self) -> ReplicaId:
@@ -86,6 +107,9 @@ class SurveyedLog(NamedTuple):
         held_until: The last position that the log is known to have held, readable or not.
         acked_positions: The highest position that this replica saw each other replica acknowledge.
         snapshot_problem: Why the log lacks the snapshot that it needs to be chosen, or "".
+        applied: The last entry of the newest snapshot that the log does not record. It was committed.
+        reached: Like ``held_until``, but including a suspect tail and what is known outside the store.
+        state: The log's bounds and terms, if they are readable.
     """
 
     record: SurvivingStore
@@ -97,6 +121,9 @@ class SurveyedLog(NamedTuple):
     held_until: Cursor = Cursor()
     acked_positions: Sequence[tuple[Replica, Cursor]] = ()
     snapshot_problem: str = ""
+    applied: Cursor = Cursor()
+    reached: Cursor = Cursor()
+    state: LogState | None = None
 
 
 def survey_store(
@@ -116,11 +143,17 @@ def survey_store(
                     f"{display_url} holds {len(groups)} logs; select one with --group"
                 )
             surveyed = _read(display_url, engine, groups[0], report)
-            if surveyed.record.problem:
+            if not surveyed.record.store:
                 return surveyed
-            log = inspect_log(engine, groups[0]).log
+            inspected = inspect_log(engine, groups[0])
+            log = inspected.log
+            saved = find_saved_state(url, snapshots, engine, log)
+            surveyed = _add_outside(surveyed, inspected, saved, read_mark(engine, groups[0]))
+            if surveyed.record.problem or surveyed.record.saved_index:
+                return surveyed
+            places = [*snapshots, *recorded_snapshots(engine)]
             try:
-                find_snapshot(log, search_snapshots(url, snapshots, log, engine.keys))
+                find_snapshot(log, search_snapshots(url, places, log, engine.keys))
             except (*SNAPSHOT_ERRORS, CorruptEntry) as error:
                 return surveyed._replace(snapshot_problem=str(error))
             return surveyed
@@ -128,6 +161,31 @@ def survey_store(
         return SurveyedLog(
             SurvivingStore(url=display_url, problem=f"it cannot be opened: {error.reason}")
         )
+
+
+def _add_outside(
+    surveyed: SurveyedLog, inspected: InspectedLog, saved: SavedState | None, mark: Cursor | None
+) -> SurveyedLog:
+    """Add what the node keeps outside its store. A snapshot that is newer than the log replaces it."""
+    log, record = inspected.log, surveyed.record
+    applied = saved.position if saved is not None else Cursor()
+    suspect = Cursor(log.suspect_term, record.suspect) if record.suspect else Cursor()
+    unsearched = record.no_watermark and mark is None and saved is None
+    surveyed = surveyed._replace(
+        record=msgspec.structs.replace(record, unsearched=unsearched),
+        applied=applied,
+        reached=max(surveyed.held_until, suspect, applied, mark or Cursor()),
+        state=log.slot.state,
+    )
+    if saved is None or applied <= record.position or find_problem(inspected):
+        return surveyed
+    return surveyed._replace(
+        record=msgspec.structs.replace(
+            record, saved_term=applied.term, saved_index=applied.index, problem=""
+        ),
+        configurations=[each for _, each in saved.snapshot.metadata.configs],
+        held_until=max(surveyed.held_until, applied),
+    )
 
 
 def _read(

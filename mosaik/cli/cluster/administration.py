@@ -3,7 +3,7 @@
 import click
 
 from mosaik._util.validation import did_you_mean
-from mosaik.cli.cluster.connection import Exit, with_operator
+from mosaik.cli.cluster.connection import Exit, with_keys, with_operator
 from mosaik.cli.options import history_option, json_option
 from mosaik.cli.output import (
     QUARANTINED,
@@ -21,7 +21,9 @@ from mosaik.cli.output import (
     printable,
     progress_bar,
 )
+from mosaik.client.node_backup import back_up_groups
 from mosaik.client.operator import Operator
+from mosaik.client.settings import Settings
 from mosaik.errors import MosaikError
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.status import GroupReport, SnapshotReport
@@ -155,13 +157,20 @@ def _details(group: GroupReport) -> list[tuple[str, object]]:
 
 
 @click.command()
-@with_operator
+@with_keys
 @click.argument("file", type=click.Path())
+@click.option("--all-groups", is_flag=True, help="Back up every group with a configured key.")
 @click.option("--member", metavar="PEER", help="Read from this member.  [default: the leader]")
 @history_option
 @json_option
 async def backup(
-    operator: Operator, file: str, member: str | None, history: bool, as_json: bool
+    keys: list[Settings],
+    group: str,
+    file: str,
+    all_groups: bool,
+    member: str | None,
+    history: bool,
+    as_json: bool,
 ) -> None:
     """Back up a running group to FILE.
 
@@ -169,11 +178,21 @@ async def backup(
     arrive. FILE must not exist. If it is a directory, a file named after the member and the time is
     created in it.
 
+    With --all-groups, FILE becomes a directory with one file for each group.
+
     The backup is encrypted only if the member has an encryption key. Restore it with `mosaik
     log restore`.
     """
     with progress_bar("backing up", None, "bytes") as count:
-        target, size = await operator.backup(file, member, history=history, on_progress=count)
+        if all_groups:
+            target, size = await back_up_groups(
+                keys, file, member, history=history, on_progress=count
+            )
+        else:
+            async with Operator(**keys[0], group=group) as operator:
+                target, size = await operator.backup(
+                    file, member, history=history, on_progress=count
+                )
     print_result({"file": target, "bytes": size}, f"{target}: {format_size(size)}", as_json=as_json)
 
 

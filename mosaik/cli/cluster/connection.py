@@ -109,6 +109,24 @@ def with_operator(body: _Body) -> Callable[..., int]:
     return _command(body, run, takes_id=True)
 
 
+def with_keys(body: _Body) -> Callable[..., int]:
+    """Like `with_operator`, for a command with ``--all-groups``.
+
+    Its first arguments are the settings for each selected key, and the prefix of the selected id.
+    """
+
+    async def run(
+        _: Config,
+        settings: Settings,
+        group_id: str,
+        others: Sequence[Settings] = (),
+        **options: Any,
+    ) -> int | None:
+        return await body([settings, *others], group_id, **options)
+
+    return _command(body, run, takes_id=True)
+
+
 def with_client(body: _Body) -> Callable[..., int]:
     """Give a command the connection options, and call it with a connected `KeyValue` client."""
 
@@ -190,6 +208,13 @@ def _command(
             config = load_config(config_file, overrides)
             if group in config.groups and overrides["group.key_file"]:
                 raise click.UsageError("each group has its own key; pass --group or --key-file")
+            if options.get("all_groups"):
+                if group != DEFAULT_GROUP:
+                    raise click.UsageError("pass either --group or --all-groups, not both")
+                group, *names = config.group_names
+                options["others"] = [
+                    _read_settings(config.for_group(name), overrides) for name in names
+                ]
             if takes_id:
                 config, options["group_id"] = select_group(config, group)
             else:

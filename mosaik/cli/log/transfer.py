@@ -8,13 +8,12 @@ import click
 import msgspec
 
 from mosaik.admin.backup import back_up_store
+from mosaik.admin.backup_set import check_backups
 from mosaik.admin.copy import copy_store
-from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.restore import (
     RestoreResult,
     restore_store,
     select_new_clusters,
-    warn_if_unencrypted,
 )
 from mosaik.admin.rewind import RewindReport, plan_rewinds
 from mosaik.cli.options import (
@@ -39,7 +38,6 @@ from mosaik.cli.output import (
 )
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import short
-from mosaik.storage.backup.format import check_backup
 from mosaik.storage.backup.point import format_time, parse_point
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME
@@ -162,7 +160,13 @@ _REWIND_WARNING: Final = (
 
 
 @click.command()
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument(
+    "files",
+    metavar="FILE...",
+    nargs=-1,
+    required=True,
+    type=click.Path(exists=True, path_type=Path),
+)
 @click.argument("url")
 @data_dir_option
 @snapshots_option
@@ -179,6 +183,7 @@ _REWIND_WARNING: Final = (
     multiple=True,
     help="The group for --new-cluster, if the backup holds several; repeatable.",
 )
+@click.option("--all-groups", is_flag=True, help="Apply --new-cluster to every group.")
 @click.option(
     "--until",
     metavar="INDEX|TIME",
@@ -190,19 +195,22 @@ _REWIND_WARNING: Final = (
 @encryption_option
 @json_option
 def restore(
-    file: Path,
+    files: tuple[Path, ...],
     url: str,
     data_dir: Path | None,
     snapshots: str | None,
     new_cluster: bool,
     groups: tuple[str, ...],
+    all_groups: bool,
     until: str | None,
     dry_run: bool,
     yes: bool,
     allow_group_access: bool,
     as_json: bool,
 ) -> None:
-    """Create a store at URL from the backup in FILE.
+    """Restore one or more backups into the store at URL.
+
+    A directory stands for its *.backup files. The store is created, unless it holds other groups already.
 
     The store belongs to the node whose key is in --data-dir, or to a new node if there is no key. Without
     --data-dir, it belongs to the node that was backed up. Unless --new-cluster is given, it joins its groups
@@ -216,20 +224,24 @@ def restore(
     point = None if until is None else parse_point(until)
     require_file_owner(url, data_dir=data_dir)  # fail before reading the backup and prompting
     with progress_bar("checking the backup", None) as advance:
-        contents = check_backup(file, advance)
-    refuse_old_backup(file, contents.logs)
-    warn_if_unencrypted(file)
+        paths, contents = check_backups(files, advance)
     original_peer = contents.header.peer
     if groups and not new_cluster:
         raise ConfigError("--group requires --new-cluster")
-    new_clusters = select_new_clusters(contents, [*map(group_id_of, groups)]) if new_cluster else []
-    rewinds = plan_rewinds(file, contents, new_clusters, point, progress_bar)
+    if all_groups and not new_cluster:
+        raise ConfigError("--all-groups requires --new-cluster")
+    prefixes = [*map(group_id_of, groups)]
+    new_clusters = (
+        select_new_clusters(contents, prefixes, all_groups=all_groups) if new_cluster else []
+    )
+    rewinds = plan_rewinds(paths, contents, new_clusters, point, progress_bar)
     reports = [each.report for each in rewinds]
     for report in reports:
         click.echo("\n".join(_rewind_lines(report)), err=True)
     planned = {"until": msgspec.to_builtins(reports)} if reports else {}
     if dry_run:
-        print_result(planned, f"{file} is intact. Nothing was written.", as_json=as_json)
+        subject = f"{files[0]} is" if len(files) == 1 else "The backups are"
+        print_result(planned, f"{subject} intact. Nothing was written.", as_json=as_json)
         return
     if data_dir is not None and not (data_dir / KEY_NAME).exists():
         print_warning(
@@ -240,7 +252,7 @@ def restore(
         affected = [f"Forcing a new cluster for group {short(group)}." for group in new_clusters]
         confirm([*affected, *(_REWIND_WARNING if rewinds else _NEW_CLUSTER_WARNING)], "new")
     result = restore_store(
-        file,
+        paths,
         contents,
         url,
         data_dir=data_dir,
@@ -289,6 +301,8 @@ def _lines(result: RestoreResult, original_peer: bytes) -> Iterator[str]:
             yield f"  snapshot up to entry {log.snapshot.last_included.index} in {result.snapshots}"
         if not log.hard_state.cluster_id:
             yield "  this group was never bootstrapped, so it had no acknowledged entries"
+    for group in result.missing:
+        yield f"group {short(group)}: NOT RESTORED; the node had it too, so restore its backup as well"
 
 
 def _as_json(result: RestoreResult) -> dict[str, object]:
@@ -302,4 +316,5 @@ def _as_json(result: RestoreResult) -> dict[str, object]:
         }
         for log in result.logs
     ]
-    return {"url": result.url, "peer": result.peer.hex(), "logs": logs}
+    missing = [group.hex() for group in result.missing]
+    return {"url": result.url, "peer": result.peer.hex(), "logs": logs, "missing": missing}

@@ -64,5 +64,5 @@ def _lost(applied: LogId, reason: str) -> ClusterLost:
     return ClusterLost(
         f"this node has applied entry {applied.index} of term {applied.term}, but {reason}: stores "
         "were rolled back, emptied or corrupted. Stop all nodes. Bring back the stores that have the "
-        "entry and restart, or accept the loss with `mosaik recover plan --rolled-back`"
+        "entry and restart, or force a new cluster with `mosaik recover plan --rolled-back`"
     )

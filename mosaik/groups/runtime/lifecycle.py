@@ -10,7 +10,8 @@ A failed write poisons the open store, because the contents of the disk are then
 replica stops leading, voting and acknowledging at once. After the store is reopened, a new core is
 built from it. Bonds stay up throughout, and the replica never goes back: it keeps its term, its vote
 and its state machine, and entries that the store has lost become a suspect tail. The group ends if
-the last applied entry does not come back (`mosaik.consensus.faults.applied`).
+the last applied entry does not come back (`mosaik.consensus.faults.applied`). It saves its state first
+(`mosaik.groups.runtime.snapshots.rescue`).
 
 If an acknowledged entry is corrupt and the node's snapshot covers it, the log is pruned up to that
 snapshot. Otherwise the node tries to repair the entry from its peers. If that fails, the log is
@@ -75,8 +76,10 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.reset_advice import advise_reset
 from mosaik.groups.runtime.rotation import RetiredKeys
+from mosaik.groups.runtime.shared_server import watch_shared_server
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
+from mosaik.groups.runtime.snapshots.rescue import needs_rescue, rescue_state
 from mosaik.groups.runtime.snapshots.resume import (
     ResumePoint,
     find_resume_point,
@@ -156,6 +159,7 @@ class RunningGroup:
         self.is_volatile = True
         """False if the log that was opened last survives the process."""
         self._served = False
+        self._rescue_outcome = ""
         #: The URL of the store, if its log had no other member when the node started.
         self._sole_store = ""
         #: The corruption that could not be repaired, and the indices that were.
@@ -331,6 +335,8 @@ class RunningGroup:
                 await require_stored_record(self.host.applier.code, opened)
                 if opened.store.keys and (archive := self._open_archive(opened)):
                     await archive.apply_keys(opened.recovered.snapshot)
+                if opened.store.is_remote and (data_dir := self.node.data_dir) is not None:
+                    await opened.call(partial(opened.store.record_data_dir, data_dir))
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
             recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
             await self._resume_machine(opened)
@@ -461,12 +467,14 @@ class RunningGroup:
     async def _wait_for_interrupt(self, opened: OpenedLog) -> StorageError | None:
         if not opened.store.needs_checks:
             return await self._interrupt
-        watcher = self._loop.create_task(self._watch_ownership(opened))
+        watches = self._watch_ownership(opened), watch_shared_server(opened, self.state)
+        watchers = [self._loop.create_task(each) for each in watches]
         try:
             return await self._interrupt
         finally:
-            watcher.cancel()
-            await asyncio.gather(watcher, return_exceptions=True)
+            for watcher in watchers:
+                watcher.cancel()
+            await asyncio.gather(*watchers, return_exceptions=True)
 
     async def _watch_ownership(self, opened: OpenedLog) -> None:
         """Check periodically that the store still belongs to this node and has its files.
@@ -543,6 +551,7 @@ class RunningGroup:
         await self.mesh.stop("the group was closed", self.terminated)
         await self.guard.stop()
         await self.retired_keys.save()
+        await self._rescue_state()
         if self.storage.ends_with_group and not self._log_deleted:
             await self._delete_snapshots()  # The log is gone, and no later join would delete them.
         if self._archive is not None and self.policy.store is None:
@@ -551,11 +560,27 @@ class RunningGroup:
         self.state.end(self.terminated)
         self._on_ended(self)
 
+    async def _rescue_state(self) -> None:
+        """Save the applied state if the log may lack it, and add the outcome to the group's error."""
+        applier, stored = self.host.applier, self._last_log
+        if stored is None or self._delete_log or self.is_volatile or self.state.fenced.value:
+            return
+        if needs_rescue(self.cause, applier, stored):
+            outcome = await rescue_state(
+                applier,
+                stored,
+                self._archive,
+                data_dir=self.node.data_dir,
+                key_floor=self.config.keys.floor,
+            )
+            self._rescue_outcome = f". {outcome}"
+            log.error("%s: %s", self.config, outcome)
+
     def terminated(self) -> GroupTerminated:
         """Return a new `GroupTerminated` error whose cause is the error that ended the group, if any."""
         detail = ": the node left it by leave()" if self._delete_log else ""
         if self.cause is not None:
-            detail = f": {self.cause}"
+            detail = f": {self.cause}{self._rescue_outcome}"
         error = GroupTerminated(
             f"the group {self.config.group_id.short} has ended on this node{detail}"
         )

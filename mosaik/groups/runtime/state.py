@@ -17,7 +17,7 @@ from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.activity import Activity, IndexTimer
 from mosaik.primitives.ids import PeerId, short
-from mosaik.primitives.membership import Replica
+from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
 
 #: A member is lagging if it lacks an entry that was committed this many seconds ago.
@@ -81,6 +81,9 @@ class GroupState:
         self.quorum_lost: Watch[bool] = Watch(value=False)
         self.draining: Watch[bool] = Watch(value=False)
         self.fenced: Watch[int] = Watch(0)
+        self.configuration: Watch[Configuration] = Watch(Configuration())
+        #: The other members whose logs are in the same database.
+        self.server_peers: tuple[bytes, ...] = ()
         self.commit_history = CommitHistory()
         self.last_view: View | None = None
         self.write_blocker = ""
@@ -145,6 +148,7 @@ class StatePublisher:
         self._record_role(view)
         self.on_progress(view)
         state.voter.set(view.is_voter)
+        state.configuration.set(view.configuration)
         connected = view.online and view.bootstrapped and not write_blocker
         self._catch_up_index = view.catch_up_index if connected else 0
         self._update_online()

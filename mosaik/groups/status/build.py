@@ -275,4 +275,5 @@ def _log_report(running: RunningGroup) -> LogReport | None:
         last_index=view.last_index,
         suspect=(view.last_index + 1, view.suspect_index) if view.suspect_index else None,
         unserved=tuple(each.group.hex() for each in running.guard.unserved_logs()[:100]),
+        shared_with=tuple(peer.hex() for peer in running.state.server_peers),
     )

@@ -81,6 +81,8 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
             and may have been acknowledged.
         unserved: The ids, in hex, of up to 100 other groups that have commands in this store and do
             not run on this node.
+        shared_with: The ids, in hex, of the other members whose logs are in the same database. They
+            fail together with this one.
     """
 
     url: str
@@ -91,6 +93,7 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
     last_index: int
     suspect: tuple[int, int] | None
     unserved: tuple[str, ...] = ()
+    shared_with: tuple[str, ...] = ()
 
 
 class SnapshotReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -40,12 +40,13 @@ from collections.abc import (
     Awaitable,
     Callable,
     Generator,
+    Iterable,
     Iterator,
     Sequence,
 )
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, BinaryIO, Final, NamedTuple, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -103,7 +104,8 @@ _MAX_FRAME: Final = 64 * 1024 * 1024
 class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     """The first frame of a backup. A ``hot`` one is of a running node, and holds only committed entries.
 
-    ``made_ms`` counts from the Unix epoch.
+    ``made_ms`` counts from the Unix epoch. ``groups`` are the groups that the node had, whether or not
+    the backup holds them.
     """
 
     made_ms: int
@@ -111,10 +113,12 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     url: str
     peer: bytes
     hot: bool
+    groups: tuple[Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)], ...] = ()
 
     @classmethod
-    def now(cls, url: str, peer: bytes, *, hot: bool) -> BackupHeader:
-        return cls(time.time_ns() // 1_000_000, __version__, url, peer, hot)
+    def now(cls, url: str, peer: bytes, *, hot: bool, groups: Iterable[bytes] = ()) -> BackupHeader:
+        known = tuple(sorted({*map(bytes, groups)}))
+        return cls(time.time_ns() // 1_000_000, __version__, url, peer, hot, known)
 
 
 class BackupTrailer(msgspec.Struct, frozen=True, array_like=True):
@@ -144,7 +148,7 @@ class LogHeader(msgspec.Struct, frozen=True, array_like=True):
         return self.last_id.index - self.last_pruned.index
 
 
-_header_codec: Final[Codec[BackupHeader]] = PlainCodec(BackupHeader, limit=1024 * 1024)
+_header_codec: Final[Codec[BackupHeader]] = PlainCodec(BackupHeader, limit=_MAX_FRAME)
 _log_codec: Final[Codec[LogHeader]] = PlainCodec(LogHeader, limit=_MAX_FRAME)
 _trailer_codec: Final[Codec[BackupTrailer]] = PlainCodec(BackupTrailer, limit=1024)
 
@@ -223,6 +227,14 @@ def start_at_snapshot(header: LogHeader, snapshot: SnapshotRef) -> LogHeader:
     return LogHeader(header.identity, hard_state, base, header.last_id, starts, snapshot)
 
 
+def replace_by_snapshot(header: LogHeader, snapshot: SnapshotRef) -> LogHeader:
+    """Return the header that the log would have with ``snapshot`` in place of all its entries."""
+    term = max(header.hard_state.term, snapshot.last_included.term)
+    hard_state = msgspec.structs.replace(header.hard_state, term=term)
+    emptied = truncate_header(msgspec.structs.replace(header, hard_state=hard_state), LogId())
+    return start_at_snapshot(emptied, snapshot)
+
+
 def verify_run(previous: LogId, run: Sequence[Entry[Any]]) -> LogId:
     """Verify that ``run`` directly follows the entry ``previous``, and return the id of its last entry."""
     first, last = (run[0], run[-1]) if run else (None, None)
@@ -249,6 +261,55 @@ def _frame(kind: int, body: bytes) -> bytes:
     return _FRAME_HEADER.pack(len(body), crc32(rest), kind) + body
 
 
+class BackupEncoder:
+    """The frames of one backup: `start`, then `log` for each log, and then `finish`."""
+
+    def __init__(self) -> None:
+        self._digest = blake3()
+        self._count = 0
+
+    def start(self, header: BackupHeader) -> bytes:
+        preamble = _PREAMBLE.pack(_MAGIC, BACKUP_FORMAT)
+        return self._hashed(preamble + _frame(_HEADER, _header_codec.encode(header)))
+
+    async def log(
+        self,
+        header: LogHeader,
+        log: GroupLog[Any],
+        call: BlockingRunner,
+        open_archive: Callable[[LogIdentity], AbstractAsyncContextManager[SnapshotArchive]],
+    ) -> AsyncGenerator[bytes, None]:
+        _require_snapshot(header)
+        yield self._hashed(_frame(_LOG, _log_codec.encode(header)))
+        if (ref := header.snapshot) is not None:
+            identity = header.identity
+            async with open_archive(identity) as archive, aclosing(archive.read_raw(ref)) as blocks:
+                decoder = _decoder(identity, ref, archive.store.url)
+                async for block in blocks:
+                    await run_in_thread(functools.partial(_decode_block, decoder, block))
+                    for start in range(0, len(block), _SLICE):
+                        yield self._hashed(_frame(_SNAPSHOT, block[start : start + _SLICE]))
+                decoder.finish()
+        previous = header.last_pruned
+        while previous.index < header.last_id.index:
+            first, last = previous.index + 1, header.last_id.index
+            run = await call(functools.partial(log.get_range, first, last, limit=_SLICE))
+            previous = verify_run(previous, run)
+            self._count += len(run)
+            yield self._hashed(_frame(_ENTRIES, join_sealed(run)))
+        if previous != header.last_id:
+            raise CorruptEntry(previous.index, "it is not the log's expected last entry")
+
+    def finish(self) -> bytes:
+        return _frame(
+            _TRAILER, _trailer_codec.encode(BackupTrailer(self._count, self._digest.digest()))
+        )
+
+    def _hashed(self, piece: bytes) -> bytes:
+        self._digest.update(piece)
+        return piece
+
+
 async def stream_backup(
     header: BackupHeader,
     logs: Sequence[tuple[LogHeader, GroupLog[Any]]],
@@ -256,37 +317,13 @@ async def stream_backup(
     open_archive: Callable[[LogIdentity], AbstractAsyncContextManager[SnapshotArchive]],
 ) -> AsyncGenerator[bytes, None]:
     """Yield a backup, one frame at a time. Each log's header says which range of it to read."""
-    digest = blake3()
-    count = 0
-
-    def hashed(piece: bytes) -> bytes:
-        digest.update(piece)
-        return piece
-
-    yield hashed(_PREAMBLE.pack(_MAGIC, BACKUP_FORMAT))
-    yield hashed(_frame(_HEADER, _header_codec.encode(header)))
+    encoder = BackupEncoder()
+    yield encoder.start(header)
     for log_header, log in logs:
-        _require_snapshot(log_header)
-        yield hashed(_frame(_LOG, _log_codec.encode(log_header)))
-        if (ref := log_header.snapshot) is not None:
-            identity = log_header.identity
-            async with open_archive(identity) as archive, aclosing(archive.read_raw(ref)) as blocks:
-                decoder = _decoder(identity, ref, archive.store.url)
-                async for block in blocks:
-                    await run_in_thread(functools.partial(_decode_block, decoder, block))
-                    for start in range(0, len(block), _SLICE):
-                        yield hashed(_frame(_SNAPSHOT, block[start : start + _SLICE]))
-                decoder.finish()
-        previous = log_header.last_pruned
-        while previous.index < log_header.last_id.index:
-            first, last = previous.index + 1, log_header.last_id.index
-            run = await call(functools.partial(log.get_range, first, last, limit=_SLICE))
-            previous = verify_run(previous, run)
-            count += len(run)
-            yield hashed(_frame(_ENTRIES, join_sealed(run)))
-        if previous != log_header.last_id:
-            raise CorruptEntry(previous.index, "it is not the log's expected last entry")
-    yield _frame(_TRAILER, _trailer_codec.encode(BackupTrailer(count, digest.digest())))
+        async with aclosing(encoder.log(log_header, log, call, open_archive)) as frames:
+            async for frame in frames:
+                yield frame
+    yield encoder.finish()
 
 
 async def encrypt_backup(

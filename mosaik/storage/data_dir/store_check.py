@@ -46,6 +46,7 @@ from mosaik.primitives.membership import is_successor
 from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
+from mosaik.storage.data_dir.unrestored import Unrestored
 from mosaik.storage.engine import Probe
 from mosaik.storage.protocol import AnyStorage
 from mosaik.storage.registry import normal_url, open_storage, probe_storage
@@ -90,6 +91,7 @@ class StoreCheck:
 
     def __init__(self, data_dir: Path, identity: LogIdentity) -> None:
         self._manifest: Final = Manifest(data_dir)
+        self._unrestored: Final = Unrestored(data_dir)
         self._identity: Final = identity
         self._probe: Probe | None = None
         self._url = ""
@@ -111,6 +113,8 @@ class StoreCheck:
         if self._probe is None:
             self._url = without_secrets(store.describe().url)
         entry, durable = self._entry(), _is_durable(store)
+        if self._unrestored.groups() and not store.shared.has_log(self._identity.group):
+            self._unrestored.refuse(self._identity.group)
         if _may_hold(store, self._identity, entry):
             return
         if entry is None:
@@ -135,6 +139,7 @@ class StoreCheck:
     def accept(self, log: GroupLog[Any]) -> None:
         """Refuse a log that is not the expected one; record it otherwise."""
         self.require_expected(log)
+        self._unrestored.discard(self._identity.group)
         expected, found = self._manifest.get(self._identity), self._entry_for(log)
         live = expected if expected is not None and not expected.reset else None
         key = self._manifest.data_dir, self._identity.group
@@ -190,6 +195,7 @@ class StoreCheck:
             expected = self._manifest.get(self._identity)
         if expected is None or expected.reset or _difference(expected, found, suspect=False):
             self._manifest.put(found)
+        self._unrestored.discard(self._identity.group)
 
     def release(self) -> None:
         """Stop expecting the log. Call this before deleting it, so that a crash in between does no harm."""

@@ -47,7 +47,7 @@ class SnapshotArchive:
     def __init__(self, store: SnapshotStore, *, group: bytes, peer: bytes, keys: Keys = ()) -> None:
         self.store: SnapshotStore = EncryptedSnapshotStore(store, keys) if keys else store
         self.watch = StallWatch(self.store)
-        self._has_previous_keys = len(keys) > 1
+        self.keys = keys
         self._group = bytes(group)
         self._prefix = f"{group[:8].hex()}-{peer[:8].hex()}-"
         self._marker = shared_marker(group, peer)
@@ -64,7 +64,7 @@ class SnapshotArchive:
         if needed is not None:
             with suppress(SnapshotUnavailable):  # Every read checks the key again.
                 await self.store.key_of(needed.name)
-        if self._has_previous_keys:
+        if len(self.keys) > 1:
             try:
                 await self.store.rewrite(self._marker)
                 await self.store.rewrite(self._prefix)

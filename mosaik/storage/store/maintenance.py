@@ -32,6 +32,7 @@ from mosaik.storage.store.format.metadata import (
     log_record,
     store_record,
 )
+from mosaik.storage.store.format.watermark import Mark
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.ownership import reset_log_record
 from mosaik.storage.store.repair import pruned_record, uncovered_segments
@@ -233,18 +234,26 @@ def start_new_cluster(
     hard_state: HardState,
     entry: Entry[Any],
     snapshot: SnapshotRef | None,
+    *,
+    replaces_log: bool = False,
 ) -> None:
     """Make the valid part of a log the beginning of a new cluster; see `mosaik.admin.force_new`.
 
     ``entry`` is appended after the last valid one. ``snapshot`` is already stored with the new cluster
-    id.
+    id. With ``replaces_log``, the entry follows the snapshot instead, and all others are deleted.
     """
     with store.exclusive(group) as engine:
         record = store.catalog.get(group)
-        state, segments = store.catalog.state(record), store.catalog.segments(group)
-        if state.last_id != LogId(entry.term, entry.index - 1, entry.previous):
-            raise StorageMismatch("the log has changed since the plan was made", url=store.url)
-        batch: WriteBatch[Any] = WriteBatch(truncate_from=entry.index, entries=[entry])
+        segments = store.catalog.segments(group)
+        previous = LogId(entry.term, entry.index - 1, entry.previous)
+        batch: WriteBatch[Any]
+        if replaces_log:
+            state, batch = state_from_record(record), WriteBatch(reset_to=previous, entries=[entry])
+        else:
+            state = store.catalog.state(record)
+            batch = WriteBatch(truncate_from=entry.index, entries=[entry])
+            if state.last_id != previous:
+                raise StorageMismatch("the log has changed since the plan was made", url=store.url)
         state, identity = replace(state, hard_state=hard_state, snapshot=snapshot), record.identity
         store_id, next_store_record = _successor(store, group)
         plan = plan_batch(
@@ -252,6 +261,10 @@ def start_new_cluster(
         )
         state = replace(plan.new_state, revision=record.revision + 1)
         meta = log_record.encode(state.record(store_id, identity))
+        if replaces_log:
+            # The mark may lie beyond the snapshot. After a crash, the new log would then seem corrupt.
+            store.acknowledge(group, Mark(previous, record.revision))
+            store.flush_watermark()
         _replace_log(store, engine, replace(plan.change, meta=meta), next_store_record)
         store.acknowledge(group, state.mark)
         store.flush_watermark()

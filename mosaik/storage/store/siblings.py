@@ -1,6 +1,7 @@
 """The logs that other nodes keep in the same database. They are read without opening their stores."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 from mosaik.errors import CorruptEntry, StorageMismatch
@@ -39,6 +40,15 @@ def sibling_logs(engine: HasSiblings, family: bytes, keys: Keys) -> list[Sibling
     """Return the logs of a family of groups that may hold commands, the most up-to-date first."""
     found = (_read(url, other, group, keys) for url, other, group in engine.siblings(family))
     return sorted(filter(None, found), reverse=True)
+
+
+def sibling_peers(engine: HasSiblings, group: bytes) -> set[bytes]:
+    """Return the other nodes that have a log of this group in the database."""
+    peers: set[bytes] = set()
+    for url, other, _ in engine.siblings(group):
+        with suppress(CorruptEntry, StorageMismatch):
+            peers.add(store_record.decode(other.meta(STORE_KEY) or b"", url=url).peer)
+    return peers
 
 
 def _read(url: str, engine: Engine, group: bytes, keys: Keys) -> SiblingLog | None:

@@ -55,7 +55,13 @@ from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.file_guard import FileGuard
 from mosaik.storage.store.fork_safety import close_engine
-from mosaik.storage.store.format.metadata import LogRecord, StoreRecord, log_record
+from mosaik.storage.store.format.metadata import (
+    STORE_KEY,
+    LogRecord,
+    StoreRecord,
+    log_record,
+    store_record,
+)
 from mosaik.storage.store.format.segments import ReadSegments, all_segments
 from mosaik.storage.store.format.sync_failure import SyncFailure
 from mosaik.storage.store.format.watermark import Header, Mark, Watermark
@@ -67,7 +73,7 @@ from mosaik.storage.store.ownership import (
     plain_identity,
 )
 from mosaik.storage.store.repair import pruned_state
-from mosaik.storage.store.siblings import HasSiblings, SiblingLog, sibling_logs
+from mosaik.storage.store.siblings import HasSiblings, SiblingLog, sibling_logs, sibling_peers
 from mosaik.storage.store.state import LogSlot
 from mosaik.storage.store.verify import verify
 
@@ -339,6 +345,23 @@ class EngineStore:
         with self._lock, self.translate_errors():
             self._require_usable()
             return sibling_logs(self.remote, family, self.keys)
+
+    def sibling_peers(self, group: bytes) -> set[bytes]:
+        """Return the other nodes that have a log of this group in the same database."""
+        if not isinstance(self.remote, HasSiblings):
+            return set()
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            return sibling_peers(self.remote, bytes(group))
+
+    def record_data_dir(self, data_dir: Path) -> None:
+        """Record where the node's other files are, so that a recovery needs only the store's URL."""
+        with self._lock, suppress(StorageFull):  # The node must start, to prune its log.
+            record = replace(self.record, data_dir=os.fsencode(data_dir.absolute()))
+            if record != self.record:
+                change = Change(log=STORE_KEY, meta=store_record.encode(record))
+                self.transact(self._require_usable(), [change])
+                self.record = record
 
     def has_log(self, group: bytes) -> bool:
         """Return True if the store holds this group's log."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -110,10 +111,33 @@ async def test_name_selects_the_group_for_nodes_clients_and_commands(
     assert locks.id.short in await run(restore)
 
 
+@pytest.mark.slow
+async def test_backup_of_all_groups_restores_with_one_command(path: Path) -> None:
+    async def run(line: str) -> int:
+        return await asyncio.to_thread(main, line.split())
+
+    async with Network.from_config(path) as network:
+        # The last two share a key.
+        groups = [network.join(), network.join("locks"), network.join("locks", machine=Counter())]
+        await asyncio.gather(*(each.when().online() for each in groups))
+        await groups[2].execute(Counter.Increment(7))
+        assert await run("backup night --all-groups --group locks") == 2
+        assert await run("backup night --all-groups") == 0
+    assert {*os.listdir("night")} == {f"{each.id.hex()}.backup" for each in groups}
+    assert (
+        await run("log restore night sqlite --data-dir new --new-cluster --all-groups --yes") == 0
+    )
+    async with Network.from_config(path, data_dir="new") as network:
+        counter = network.join("locks", machine=Counter())
+        await counter.when().online()
+        assert await counter.query(Counter.Value()) == 7
+
+
 def test_blocking_node_takes_overrides_and_joins_a_named_group(path: Path) -> None:
     with blocking.Network.from_config(path, data_dir="other") as network:
         with network.join("locks") as group:
             group.when(timeout=30).online()
+            assert network.groups().backup("all.backup")
         assert network.data_dir == path.parent / "other"
 
 

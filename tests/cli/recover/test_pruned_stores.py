@@ -40,7 +40,7 @@ def test_apply_rewrites_chosen_snapshot_and_deletes_the_others(
 def test_interrupted_apply_leaves_old_snapshot_and_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupt(*_: object) -> None:
+    def interrupt(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
     node = Node(tmp_path / "a").fill()

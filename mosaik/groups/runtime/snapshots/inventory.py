@@ -8,6 +8,8 @@ is deleted only when it is neither recorded nor pending, and nothing is deleted 
 written. After a crash or a failed write, the record is read again and the rest are leftovers.
 A file of a cluster that this log is not known to have belonged to is never deleted. The log may be new
 by mistake, or restored from a backup, while another store still needs that file.
+A file of entries that the log lacks stays until a snapshot of them is recorded. It may be their last copy;
+see `mosaik.groups.runtime.snapshots.rescue`.
 
 The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept snapshot can therefore
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
@@ -80,6 +82,8 @@ class Inventory:
         self._snapshot_mark = snapshot_mark
         #: The retained snapshots that mosaik 0.9 took.
         self._old: list[SnapshotRef] = []
+        #: The unrecorded snapshots of entries that the log lacked when it was opened.
+        self._ahead: list[SnapshotRef] = []
         self.archive: Final = archive
         self._policy = policy
         self._checksum_at = checksum_at
@@ -121,6 +125,7 @@ class Inventory:
         self._pending = [each for each in self._pending if self._may_be_recorded(each)]
         self.valid = [each for each in self.valid if index_of(each) >= pruned_index]
         self._old = [each for each in self._old if index_of(each) >= pruned_index]
+        self._ahead = [each for each in self._ahead if index_of(each) > index_of(recorded)]
         while self._marks and self._marks[0][0] <= pruned_index:
             self._marks.popleft()
         self.has_garbage = True
@@ -215,6 +220,7 @@ class Inventory:
         errors: list[Exception] = []
         found = await self.archive.list(errors.append)
         self._clusters.add(cluster_id)
+        self._ahead = [each for each in found if await self._is_ahead(each, cluster_id)]
         for snapshot in found:
             is_continued = await self._is_continued(snapshot) or snapshot == self.recorded
             if is_continued and index_of(snapshot) not in map(index_of, self.valid):
@@ -224,6 +230,14 @@ class Inventory:
                     errors.append(error)
         self.has_garbage = True
         return errors
+
+    async def _is_ahead(self, snapshot: SnapshotRef, cluster_id: bytes) -> bool:
+        _, index, checksum = snapshot.last_included
+        if snapshot.metadata.cluster_id != cluster_id or index <= index_of(self.recorded):
+            return False
+        with suppress(CorruptEntry):
+            return await self._checksum_at(index) != checksum
+        return True
 
     async def _add_found(self, snapshot: SnapshotRef) -> None:
         if not await is_old_snapshot(self.archive, snapshot, self._snapshot_mark):
@@ -306,4 +320,4 @@ class Inventory:
             ]
             recorded = [] if self.recorded is None else [self.recorded]
             needed = [*recorded, *self.valid, *self._pending, *self._pinned, *self._old]
-            await self.archive.retain(needed, self._clusters)
+            await self.archive.retain([*needed, *self._ahead], self._clusters)

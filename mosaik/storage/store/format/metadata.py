@@ -38,6 +38,7 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
     """A store's id, 16 random bytes chosen at its creation, and its URL then, which is only informational.
 
     ``key_ids`` names the encryption keys that the store needs, the one for new data first.
+    ``data_dir`` is the path of the node's data directory if the store is on a server, for a recovery.
     """
 
     store: bytes
@@ -45,6 +46,7 @@ class StoreRecord(msgspec.Struct, frozen=True, array_like=True):
     url: str
     format: Annotated[int, msgspec.Meta(ge=1, le=0xFFFF)]
     key_ids: tuple[str, ...] = ()
+    data_dir: bytes = b""
 
     @classmethod
     def new(cls, store: bytes, peer: bytes, url: str, key_ids: tuple[str, ...] = ()) -> StoreRecord:

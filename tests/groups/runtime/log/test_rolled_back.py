@@ -374,4 +374,4 @@ async def test_group_continues_after_the_forced_recovery_that_the_error_names(
         each.join()
     for each in members:
         await each.group.when().online()
-        assert await each.group.query(Counter.Value()) == (3 if has_snapshot else 1)
+        assert await each.group.query(Counter.Value()) == 5

@@ -319,6 +319,19 @@ async def test_migration_appears_with_its_version_and_commands_wait_for_it() -> 
     assert leader.machine.query(Tally.read()) == (12, 30)
 
 
+async def test_whole_position_precedes_the_parts_of_a_migration() -> None:
+    leader = Leader()
+    leader.commit()
+    before = leader.applier.last_id
+    leader.upgrade()
+    leader.step(2)
+    leader.commit()
+    assert leader.applier.whole_position()[0] == before != leader.applier.last_id
+    leader.elect()
+    leader.commit()
+    assert leader.applier.whole_position()[0] == leader.applier.last_id
+
+
 async def test_parts_hold_back_snapshots_until_a_new_term_discards_them() -> None:
     leader = Leader()
     leader.upgrade()
@@ -344,6 +357,10 @@ async def test_parts_hold_back_snapshots_until_a_new_term_discards_them() -> Non
             returns(evaluator._is_next, True),
         ),
         (test_command_beyond_its_cpu_time_fails_alone, skips(Budget.check)),
+        (
+            test_whole_position_precedes_the_parts_of_a_migration,
+            edits(Applier.whole_position, "self._before_parts or ", ""),
+        ),
         (
             test_command_that_blocked_and_was_lost_fails_without_running_again,
             skips(Tip._remember_slow),

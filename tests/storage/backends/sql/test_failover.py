@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from mosaik import GroupKey, Network
+from mosaik.cli.output import format_problems
 from mosaik.errors import ClusterLost, GroupTerminated, StorageLocked
 from mosaik.machines import Counter
 from mosaik.testing.storage.backend import PEER
 from tests.groups.fakes import fast
+from tests.groups.test_group import CounterGroup
 from tests.storage.support import entries, identity
+from tests.waiting import until
 
 pytest.importorskip("sqlalchemy")
 
@@ -62,3 +65,25 @@ async def test_group_ends_when_its_server_loses_an_applied_entry(
             with pytest.raises(GroupTerminated) as raised:
                 await group.execute(Counter.Increment(1))
             assert isinstance(raised.value.__cause__, ClusterLost)
+
+
+@pytest.mark.slow
+async def test_members_in_one_database_warn_once_and_report_it(
+    subject: ServerUnderTest, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    key, config = GroupKey.generate(), fast(bootstrap_expect=3, election_timeout=1.0)
+    async with AsyncExitStack() as stack:
+        groups: list[CounterGroup] = []
+        addresses: list[str] = []
+        for name in "abc":
+            network = Network("test", data_dir=tmp_path / name, bootstrap=addresses[:1])
+            await stack.enter_async_context(network)
+            addresses += network.addresses
+            url = "sqlite" if name == "c" else subject.url(tmp_path / name)
+            stage = network.groups().with_key(key).with_consensus_config(config)
+            groups.append(stage.with_state_machine(Counter()).with_log_storage(url).join())
+        await until(lambda: all(each._running.state.server_peers for each in groups[:2]), 60)
+        a, b, c = [await each.inspect() for each in groups]
+    assert [each.log and each.log.shared_with for each in (a, b, c)] == [(b.peer,), (a.peer,), ()]
+    assert "share one database server" in " ".join(format_problems(a))
+    assert caplog.text.count("share one database server") == 2

@@ -1,0 +1,145 @@
+"""The groups of a running node are backed up, and restored into one store."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+
+from mosaik import GroupKey, Network, Operator
+from mosaik.admin import copy, restore
+from mosaik.cli import main
+from mosaik.errors import (
+    ConfigError,
+    GroupTerminated,
+    StorageFull,
+    StorageMismatch,
+    StorageUnavailable,
+)
+from mosaik.machines import Counter
+from mosaik.storage.backup.format import check_backup
+from mosaik.storage.data_dir.unrestored import Unrestored
+from tests.groups.fakes import fast
+from tests.groups.test_group import CounterGroup
+from tests.planting import Change, returns, skips
+from tests.storage.stores import require
+
+KEYS = [GroupKey.generate() for _ in range(3)]
+
+
+def join(network: Network, number: int, storage: str = "sqlite") -> CounterGroup:
+    config = fast(bootstrap_expect=1, allow_unserved_logs=True, forward_timeout=30.0)
+    stage = network.groups().with_key(KEYS[number]).with_consensus_config(config)
+    return stage.with_state_machine(Counter()).with_log_storage(storage).join()
+
+
+@pytest_asyncio.fixture(autouse=True)
+async def backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Back up two groups that count 10 and 11, each alone and both together. A third is in memory."""
+    require("sqlite")
+    monkeypatch.chdir(tmp_path)
+    async with Network("test", data_dir="old") as network:
+        groups = [join(network, 0), join(network, 1), join(network, 2, "memory")]
+        await asyncio.gather(*(group.when().online() for group in groups))
+        for number, group in enumerate(groups[:2]):
+            await group.execute(Counter.Increment(number))
+            await group.snapshot()
+            await group.execute(Counter.Increment(10))
+            await group.backup(f"{number}.backup")
+        await network.groups().backup("all.backup")
+
+
+async def put_back(*names: str) -> None:
+    files = [f"{name}.backup" for name in names]
+    await Operator.restore(files, "sqlite", data_dir="new", new_cluster=True, all_groups=True)
+
+
+async def count(number: int) -> int:
+    old = {log.hard_state.cluster_id.hex() for log in check_backup(Path("all.backup")).logs}
+    async with Network("test", data_dir="new") as network, join(network, number) as group:
+        await group.when().online()
+        assert (await group.inspect()).cluster_id not in old
+        return await group.query(Counter.Value())
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("names", [["all"], ["0", "1"]])
+async def test_one_restore_brings_back_every_durable_group(names: list[str]) -> None:
+    await put_back(*names)
+    assert [await count(0), await count(1)] == [10, 11]
+    assert len(check_backup(Path("all.backup")).logs) == 2
+
+
+async def test_group_that_was_not_restored_is_refused_until_it_is() -> None:
+    await put_back("0")
+    assert await count(0) == 10
+    with pytest.raises(GroupTerminated, match="was not restored"):
+        await count(1)
+    await put_back("1")
+    assert [await count(0), await count(1)] == [10, 11]
+
+
+@pytest.mark.slow
+async def test_group_that_was_not_restored_starts_empty_when_told_to() -> None:
+    await put_back("0")
+    with pytest.raises(GroupTerminated) as raised:
+        await count(1)
+    await asyncio.to_thread(Path(shlex.split(str(raised.value).split("`")[-2])[1]).rmdir)
+    assert await count(1) == 0
+
+
+async def test_restore_never_overwrites_a_group() -> None:
+    with pytest.raises(ConfigError, match="one backup of each group"):
+        await put_back("0", "all")
+    await put_back("0")
+    with pytest.raises(StorageMismatch, match="already has logs"):
+        await put_back("all")
+
+
+@pytest.mark.slow
+async def test_interrupted_addition_is_repeated_after_a_reset(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def fail(*_: object) -> None:
+        raise StorageFull("planted by the test")
+
+    await put_back("0")
+    with monkeypatch.context() as patch:
+        patch.setattr(restore, "activate_logs", fail)
+        with pytest.raises(StorageFull):
+            await put_back("1")
+    group = check_backup(Path("1.backup")).logs[0].identity.group.hex()
+    reset = f"log reset sqlite --data-dir new --group {group} --yes"
+    assert await asyncio.to_thread(main, reset.split()) == 0
+    await put_back("1")
+    assert [await count(0), await count(1)] == [10, 11]
+
+
+@pytest.mark.slow
+async def test_node_backup_fails_if_one_group_has_failed() -> None:
+    await put_back("0")
+    async with Network("test", data_dir="new") as network:
+        groups = [join(network, 0), join(network, 1)]
+        await asyncio.gather(*(each.when().online() for each in groups), return_exceptions=True)
+        with pytest.raises(StorageUnavailable, match=groups[1].id.short):
+            await network.groups().backup("later.backup")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("scenario", "change"),
+    [
+        (test_group_that_was_not_restored_is_refused_until_it_is, skips(Unrestored.add)),
+        (test_restore_never_overwrites_a_group, returns(copy._is_blank, True)),
+    ],
+)
+async def test_planted_bug_is_detected(
+    scenario: Callable[[], Awaitable[None]], change: Change, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    change.plant(monkeypatch)
+    with pytest.raises(pytest.fail.Exception):
+        await scenario()
