@@ -27,7 +27,7 @@ from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces_method
-from mosaik.machines.machine.tasks.declaration import Task, TaskMethod, methods_of
+from mosaik.machines.machine.tasks.declaration import Task, TaskMethod, inherited_tasks, methods_of
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.machines.protocol.calls import Command, Query, describe_misuse
 from mosaik.machines.protocol.context import ApplyContext, MachineContext
@@ -143,8 +143,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     @lru_cache(maxsize=64)  # A caller may subscript the class for each command.
     def __define(cls, types: tuple[Any, ...]) -> Definition:
         bases = [each for each in cls.__mro__ if each not in Machine.__mro__]
-        machines = [each for each in reversed(bases) if issubclass(each, Machine)]
-        tasks = {name: task for each in machines for name, task in each.__tasks.items()}
+        tasks = inherited_tasks({it: it.__tasks for it in bases if issubclass(it, Machine)})
         return Definition(cls, bases, cls.__version, tasks, types)
 
     if not TYPE_CHECKING:

@@ -389,6 +389,7 @@ class Runner:
         if timer is not None:
             command = self.commands.read(timer.command)
         elif type(command) is FinishRun and command.command:
+            transaction.ends_task = True
             command = self.commands.admit(command.command)
             if (required := self.definition.required_version(command)) > version:
                 raise AdditionNotInForce.of(f"it needs version {required}")
@@ -401,7 +402,7 @@ class Runner:
         if handler.method.retired <= version:
             text = f"{handler.method.name} was retired in version {handler.method.retired}"
             refusal = Rejected(f"the command {text}; update the caller")
-            if not has_caller and timer is None:
+            if transaction.ends_task:  # Keep the task, because its result would be lost.
                 raise CodecError(f"the command {text}")
             return CommandEffects(CommandStatus.REJECTED, self._encode_result(refusal))
         try:

@@ -202,6 +202,7 @@ class Transaction:
         "_workspace",
         "access",
         "context",
+        "ends_task",
         "events",
         "revision",
         "tasks",
@@ -217,6 +218,8 @@ class Transaction:
         self.events: list[tuple[str, bytes]] = []
         self.timers: TimerChanges | None = None
         self.tasks: list[Enqueue | Cancel] = []
+        #: True for the command that a task has returned.
+        self.ends_task = False
         self._values: dict[str, Any] = {}
         #: The cell from which each attribute in one row was decoded.
         self._loaded: dict[str, Cell] = {}
@@ -363,7 +366,9 @@ class Transaction:
         if self.timers is not None:
             changes += self.timers.changes()
         if self.tasks:
-            changes += requested_changes(access.rows, self.tasks, access.check)
+            changes += requested_changes(
+                access.rows, self.tasks, access.check, ends_task=self.ends_task
+            )
         return changes
 
     def _require_recorded_kinds(self, changes: list[Change]) -> None:

@@ -145,7 +145,7 @@ class Tracker:
     def _replace(self, slot: Any, new: IndexEntry | None) -> None:
         self._table.access.check()
         old = self._entries.get(slot)
-        if old != new:
+        if old != new or repr(old) != repr(new):  # An enum member may equal its value.
             if old is not None and self._waiting.pop(slot, None) is None:
                 self._delete(old)
             if new is not None:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, NoReturn
 
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.views.elements import Elements
+from mosaik.machines.machine.views.elements import ITEMS, Elements
 from mosaik.machines.machine.views.mappings import TableView
 
 
@@ -14,7 +14,10 @@ def write_refusal(where: str) -> ConfigError:
 
 
 class IndexView(TableView):
-    """Calls `refresh` before each lookup and at the start of each loop, and refuses all writes."""
+    """Calls `refresh` before each lookup and at the start of each loop, and refuses all writes.
+
+    A loop runs on the entries of its start. Otherwise it would meet a record again that its body has moved.
+    """
 
     __slots__ = ("_refresh",)
 
@@ -31,11 +34,11 @@ class IndexView(TableView):
 
     def _iterate(self, what: int, reverse: bool) -> Iterator[Any]:
         self._refresh()
-        return super()._iterate(what, reverse)
+        return self._elements.frozen().iterate(what, reverse, "")
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
         self._refresh()
-        return super()._between(low, high, reverse)
+        return self._elements.frozen().iterate(ITEMS, reverse, "", low, high)
 
     def _refuse(self, *_arguments: Any, **_named: Any) -> NoReturn:
         raise write_refusal(self._elements.where)

@@ -220,6 +220,20 @@ def methods_of(tasks: Any, where: str) -> dict[str, TaskMethod]:
     return methods
 
 
+def inherited_tasks(listed: dict[type, dict[str, TaskMethod]]) -> dict[str, TaskMethod]:
+    """Merge the tasks of classes in resolution order. Only a subclass may replace one of its base."""
+    owners: dict[str, type] = {}
+    for cls, methods in listed.items():
+        for name, method in methods.items():
+            owner = owners.setdefault(name, cls)
+            if listed[owner][name] is not method and not issubclass(owner, cls):
+                raise ConfigError(
+                    f"{owner.__name__} and {cls.__name__} have different tasks named {name!r}; give "
+                    "one of them another name="
+                )
+    return {name: listed[owner][name] for name, owner in owners.items()}
+
+
 class _TaskDecorator(Protocol):
     def __call__(self, function: Callable[Concatenate[Any, P], R], /) -> Task[P, R]: ...
 

@@ -15,7 +15,7 @@ also holds the effects of the command that it returned, which is thus applied ex
 leadership that is free. Otherwise the run is *lost*. Lost runs are counted apart from failures, because most
 have nothing to do with the task. After two in a row, it is a *suspect*, as are the tasks that ran beside it.
 Suspects run one at a time and alone, so only the guilty one loses a third run, and is set aside as failed.
-A suspect holds up the other tasks for a limited time, because any task may run for hours.
+Tasks that are no suspects wait for them only for a limited time, because any task may run for hours.
 
 **A queue** has one task that is ready or running: the earliest. The others are blocked until it has finished
 or failed. **A periodic task** always has one occurrence, whose end enqueues the next with a new id.
@@ -35,8 +35,9 @@ from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX
 
 #: A suspect waits this long, so that a supervisor can restart the members that it may have killed.
 _SUSPECT_DELAY_MS: Final = 5000
-#: The longest time for which other tasks wait before a suspect's run, and again during it.
-_ISOLATION_MS: Final = 10_000
+#: From its due time on, how long a suspect waits for other runs to end, and how long other tasks wait for it.
+_DRAIN_MS: Final = 10_000
+_ISOLATION_MS: Final = 20_000
 #: The characters of an error that are kept, normally and while the tasks exceed their limit.
 MAX_ERROR: Final = 1000
 _MAX_ERROR_WHEN_FULL: Final = 60
@@ -70,11 +71,14 @@ def new_id() -> str:
 
 
 def requested_changes(
-    rows: Rows, requests: Iterable[Enqueue | Cancel], check: Callable[[], None]
+    rows: Rows, requests: Iterable[Enqueue | Cancel], check: Callable[[], None], *, ends_task: bool
 ) -> list[Change]:
-    """Return the changes that a command has asked for, or raise `ConfigError` if they exceed the limit."""
+    """Return the changes that a command has asked for, or raise `ConfigError` if they exceed the limit.
+
+    A command that `ends_task` gets twice the room. Its work is done, and a full backlog must drain.
+    """
     store = TaskStore(rows)
-    limit = max(MAX_SCHEDULED_BYTES, store.size)
+    limit = max(MAX_SCHEDULED_BYTES * (2 if ends_task else 1), store.size)
     try:
         for request in requests:
             check()
@@ -135,13 +139,16 @@ def next_start(
 
     if store.is_held:
         return None
-    task = earliest(suspect=False)
-    if (isolated := store.running_suspect()) is not None:
-        return None if task is None else (max(task.due_ms, isolated.due_ms + _ISOLATION_MS), task)
-    suspect = earliest(suspect=True)
-    if suspect is not None and (task is None or suspect.due_ms <= max(task.due_ms, now_ms)):
-        return suspect.due_ms + (_ISOLATION_MS if store.count_running() else 0), suspect
-    return None if task is None else (task.due_ms, task)
+    starts: list[tuple[int, TaskState]] = []
+    suspect = store.running_suspect() or earliest(suspect=True)
+    if suspect is not None and not suspect.is_running:
+        starts.append((suspect.due_ms + (_DRAIN_MS if store.count_running() else 0), suspect))
+    if (task := earliest(suspect=False)) is not None:
+        start_ms = task.due_ms
+        if suspect is not None and suspect.due_ms <= max(start_ms, now_ms):
+            start_ms = max(start_ms, suspect.due_ms + _ISOLATION_MS)
+        starts.append((start_ms, task))
+    return min(starts, key=lambda each: each[0], default=None)
 
 
 def start_next(store: TaskStore, slots: Mapping[str, int], term: int, now_ms: int) -> bool:
@@ -150,7 +157,9 @@ def start_next(store: TaskStore, slots: Mapping[str, int], term: int, now_ms: in
     if upcoming is None or upcoming[0] > now_ms:
         return False
     task = upcoming[1]
-    store.update(task, phase=Phase.RUNNING, due_ms=now_ms, runs=task.runs + 1, term=term)
+    # The suspects of one crash keep their common due time, and so share one period of isolation.
+    since_ms = task.due_ms if task.is_suspect else now_ms
+    store.update(task, phase=Phase.RUNNING, due_ms=since_ms, runs=task.runs + 1, term=term)
     return True
 
 

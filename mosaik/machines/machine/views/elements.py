@@ -225,6 +225,12 @@ class Elements:
             self.rows = self.rows.fork()
             self.origin = None
 
+    def frozen(self) -> "Elements":
+        """Return the rows as they are now, for a loop that must not see later writes."""
+        copy = Elements(self.access, self.where, self.empty, self.rows.fork(), None)
+        copy._objects = self._objects.copy()
+        return copy
+
     def iterate(
         self, what: int, reverse: bool, on_resize: str, low: Any = None, high: Any = None
     ) -> Iterator[Any]:

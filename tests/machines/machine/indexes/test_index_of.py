@@ -162,3 +162,15 @@ def test_entry_is_removed_although_its_time_has_moved(monkeypatch: pytest.Monkey
     monkeypatch.setattr(keys, "_moment", under_new_rules)
     harness.execute(shop.run("del self.orders['1']"))
     assert [*harness.machine.by.values()] == ["2"]
+
+
+def test_loop_meets_a_record_once_although_its_body_moves_it_ahead() -> None:
+    class Renaming(Users):
+        @command
+        def rename_all(self) -> None:
+            for email, key in self.by_email.range(limit=5):
+                self.put(key, f"z{email}")
+
+    harness = MachineHarness(Renaming)
+    harness.execute(Renaming.rename_all())
+    assert harness.machine.by_email == {"zroot": 0}

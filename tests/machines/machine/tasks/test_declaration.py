@@ -60,6 +60,9 @@ MISTAKES: dict[str, Callable[[], object]] = {
     "attempts must be": lambda: task(attempts=0),
     "concurrency must be": lambda: task(concurrency=0),
     "task with_callback, argument 'then'": lambda: machine_of(int, task(with_callback)),
+    "different tasks named": lambda: type(
+        "Both", (Office, machine_of(int, task(name="job")(refuse))), {}
+    ),
     "is no task": lambda: machine_of(int, with_argument),
     "two tasks are named": lambda: machine_of(int, job, task(name="job")(with_argument)),
     r"enqueue\(\) works only in a command": lambda: job.enqueue("a"),
@@ -210,3 +213,15 @@ def test_duplicate_key_without_a_caller_fails_the_task_or_timer() -> None:
     for _ in range(2):
         with pytest.raises(DuplicateKey):
             harness.advance(1)
+
+
+def test_task_that_returns_a_retired_command_is_kept() -> None:
+    class Retiring(Office, version=2):
+        @command(retired=2)
+        def done(self, label: str) -> None: ...
+
+    harness = MachineHarness(Retiring)
+    harness.execute(Office.add("a"))
+    with pytest.raises(CodecError, match="retired"):
+        harness.run_tasks()
+    assert harness.tasks(failed=True)

@@ -164,6 +164,26 @@ def suspect_holds_up_other_tasks_for_a_limited_time(log: Log) -> None:
     assert log.start(after=10) == ["suspect", "long", "new"]
 
 
+def suspects_of_one_crash_share_their_period_of_isolation(log: Log) -> None:
+    log.append(Office.add_all(["a", "b"]))
+    for _ in range(2):
+        log.start()
+        log.elect()
+    assert log.start(after=5) == ["a"]
+    log.append(Office.add("new"))
+    log.finish("a")
+    assert (log.start(after=19), log.start(after=1)) == (["b"], ["b", "new"])
+
+
+def full_backlog_takes_the_successors_of_its_tasks(log: Log) -> None:
+    log.append(Office.add("a"))
+    log.start()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lifecycle, "MAX_SCHEDULED_BYTES", TaskStore(log.runner.rows).size)
+        log.append(FinishRun(log.tasks["a"].id, 1, msgspec.msgpack.encode(Office.add("larger"))))
+    assert [*log.tasks] == ["larger"]
+
+
 def queue_follows_the_log_through_delays_and_retries(log: Log) -> None:
     log.append(Office.add("a", after=5, queue="q"))
     log.append(Office.add_all(["chore", "c"], "q"))
@@ -250,6 +270,12 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     handover_is_free: edits(AdoptTasks.apply, "not is_free", "True"),
     only_the_task_that_kills_leaders_is_set_aside: returns(TaskState.is_suspect, False),
     suspect_holds_up_other_tasks_for_a_limited_time: returns(TaskStore.running_suspect, None),
+    suspects_of_one_crash_share_their_period_of_isolation: edits(
+        lifecycle.start_next, "task.is_suspect", "False"
+    ),
+    full_backlog_takes_the_successors_of_its_tasks: edits(
+        lifecycle.requested_changes, "2 if", "1 if"
+    ),
     queue_follows_the_log_through_delays_and_retries: returns(TaskStore.head_of, None),
     failed_task_releases_its_queue_and_is_retried_at_its_end: skips(lifecycle._advance_queue),
     task_that_the_leader_lacks_waits_and_others_keep_their_limit: edits(

@@ -116,6 +116,21 @@ async def thread_that_outlives_its_timeout_keeps_its_slot(_: World, nodes: Nodes
     assert node.machine.finished == ["2"]
 
 
+async def cancelled_thread_keeps_its_queue_beyond_its_timeout(_: World, nodes: Nodes) -> None:
+    (node,) = await nodes.form(Office())
+    release = threading.Event()
+    SCRIPT.bodies["chore"] = lambda _: release.wait() and None
+    try:
+        await node.group.execute(Office.add_all(["chore", "next"], "q"))
+        await until(lambda: SCRIPT.runs)
+        await node.group.cancel_task(SCRIPT.runs[0][1].id)
+        await leave_time(4)
+        assert SCRIPT.labels == ["chore"]
+    finally:
+        release.set()
+    await until(lambda: node.machine.finished)
+
+
 RULES: Final[dict[Scenario, Change]] = {
     nothing_runs_before_its_start_is_committed: edits(
         TaskWorker._start_due, "= upcoming", "= upcoming; due_ms <= time_ms and self._begin(task)"
@@ -124,6 +139,9 @@ RULES: Final[dict[Scenario, Change]] = {
     transfer_is_free_and_a_followers_restart_disturbs_nothing: skips(transfer.on_received),
     close_lets_short_runs_finish_and_hands_over_the_rest: edits(
         TaskWorker.drain, "run.outcome is None", "False"
+    ),
+    cancelled_thread_keeps_its_queue_beyond_its_timeout: edits(
+        TaskWorker._on_timeout, "execution.is_cancelled", "False"
     ),
     safe_mode_holds_tasks: edits(TaskWorker._start_due, ".safe_mode", ".safe_mode and False"),
     thread_that_outlives_its_timeout_keeps_its_slot: edits(

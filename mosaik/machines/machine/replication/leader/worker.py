@@ -177,7 +177,8 @@ class TaskWorker:
 
     def _on_timeout(self, run: _Run) -> None:
         execution = run.execution
-        if not execution.stopped.done():
+        # A cancelled run keeps its queue until it has stopped. No retry waits for it.
+        if not execution.stopped.done() and not execution.is_cancelled:
             timeout = execution.method.options.timeout
             error = TimeoutError(
                 f"the run took more than {timeout:g} s, which is the task's timeout"
