@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Generator, Mapping
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
@@ -11,6 +12,9 @@ from mosaik.storage.url import Seconds, StorageURL
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine, Executable, Table
+
+#: FOR UPDATE locks nothing without a table, but a proxy routes the statement like a write.
+TO_PRIMARY: Final = "SELECT 1 FOR UPDATE"
 
 
 class ServerOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -94,8 +98,12 @@ class Dialect(Protocol):
         """
         ...
 
-    def settings(self, connection: Connection, url: str) -> ServerSettings:
-        """Read the server's durability settings, and refuse any that cannot work. The tables exist by now."""
+    def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
+        """Return an SQL expression for each value that `settings` needs, by name."""
+        ...
+
+    def settings(self, found: Mapping[str, str], url: str) -> ServerSettings:
+        """Judge the server's durability by those values, and refuse any that cannot work."""
         ...
 
     def is_transient(self, error: BaseException) -> bool:
@@ -105,6 +113,28 @@ class Dialect(Protocol):
     def is_full(self, error: BaseException) -> bool:
         """Return whether a driver error means that the server's disk is full."""
         ...
+
+
+@contextmanager
+def transaction(connection: Connection) -> Generator[None]:
+    """Run the block in a transaction, on a connection in autocommit mode."""
+    execute = connection.exec_driver_sql
+    execute("BEGIN")
+    try:
+        yield
+    except BaseException:  # also roll back on an interrupt
+        with suppress(Exception):  # if the session is gone, the server has rolled back
+            execute("ROLLBACK")
+        raise
+    execute("COMMIT")
+
+
+@contextmanager
+def on_primary(connection: Connection) -> Generator[None]:
+    """Run the block in a transaction that a proxy should keep on the primary. That is no proof."""
+    with transaction(connection):
+        connection.exec_driver_sql(TO_PRIMARY).close()
+        yield
 
 
 def connect_through(engine: Engine) -> Any:

@@ -39,6 +39,10 @@ _REPORTED: Final = (
     "log_bin",
     "max_allowed_packet",
 )
+#: A table of mosaik whose storage engine could apply part of a transaction, or an empty string.
+_UNSAFE_TABLE: Final = """(
+    SELECT coalesce(min(table_name), '') FROM information_schema.tables
+    WHERE table_schema = DATABASE() AND left(table_name, 7) = 'mosaik_' AND engine <> 'InnoDB')"""
 #: The longest statement, in bytes. The driver may have to escape every byte of the largest segment.
 _MIN_PACKET: Final = 2 * MAX_ENTRY_SIZE + 16 * SEGMENT_SIZE
 #: ER_DISK_FULL and ER_RECORD_FILE_FULL.
@@ -135,7 +139,8 @@ class MariaDBDialect:
     def try_lock(self, connection: Connection, name: str) -> bool:
         from sqlalchemy import func, select
 
-        return connection.execute(select(func.get_lock(_lock_name(name), 0))).scalar() == 1
+        lock = select(func.get_lock(_lock_name(name), 0)).with_for_update()  # See `TO_PRIMARY`.
+        return connection.execute(lock).scalar() == 1
 
     def lock_holder(self, connection: Connection, name: str) -> LockHolder:
         from sqlalchemy import func, select, text
@@ -152,7 +157,7 @@ class MariaDBDialect:
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
 
-        connection.execute(select(func.release_lock(_lock_name(name))))
+        connection.execute(select(func.release_lock(_lock_name(name))).with_for_update())
 
     def upsert(self, table: Table) -> Executable:
         from sqlalchemy.dialects.mysql import insert
@@ -165,14 +170,28 @@ class MariaDBDialect:
     def conditional_upsert(self, count: int) -> None:
         del count  # A WITH clause cannot update a row here.
 
-    def settings(self, connection: Connection, url: str) -> ServerSettings:
+    def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
         from sqlalchemy import bindparam, text
 
         query = text("SHOW VARIABLES WHERE variable_name IN :names").bindparams(
             bindparam("names", expanding=True)
         )
-        found = connection.execute(query, {"names": _REPORTED}).all()
-        values = {name: str(value) for name, value in found}
+        # Not every version has every variable.
+        known = connection.scalars(query, {"names": _REPORTED}).all()
+        expressions = {name: f"@@{name}" for name in _REPORTED if name in known}
+        return {**expressions, "version": "version()", "unsafe_table": _UNSAFE_TABLE}
+
+    def settings(self, found: Mapping[str, str], url: str) -> ServerSettings:
+        values = dict(found)
+        version = values.pop("version")
+        if table := values.pop("unsafe_table"):
+            raise StorageUnavailable(
+                f"the table {table} does not use InnoDB, so it has no transactions; "
+                f"run ALTER TABLE {table} ENGINE=InnoDB",
+                url=url,
+            )
+        for name in ("innodb_doublewrite", "log_bin"):  # A SELECT gives a switch as a number.
+            values[name] = {"0": "OFF", "1": "ON"}.get(values[name], values[name])
         if int(values["max_allowed_packet"]) < _MIN_PACKET:
             raise StorageUnavailable(
                 f"the server accepts statements of up to {values['max_allowed_packet']} "
@@ -180,8 +199,6 @@ class MariaDBDialect:
                 "max_allowed_packet = 67108864 and add that to the server's configuration",
                 url=url,
             )
-        _require_innodb(connection, url)
-        version = connection.execute(text("SELECT version()")).scalar()
         return ServerSettings(
             engine=f"MariaDB {version}",
             values=values,
@@ -270,24 +287,6 @@ def _is_power_safe(values: Mapping[str, str]) -> bool:
         and values.get("innodb_flush_method", "").lower() not in _UNSYNCED
         and binlog_synced
     )
-
-
-def _require_innodb(connection: Connection, url: str) -> None:
-    """Require InnoDB for mosaik's tables, because other storage engines can apply part of a transaction."""
-    from sqlalchemy import text
-
-    found = connection.execute(
-        text(
-            "SELECT table_name, engine FROM information_schema.tables "
-            "WHERE table_schema = DATABASE() AND table_name LIKE 'mosaik\\_%' AND engine <> 'InnoDB'"
-        )
-    ).first()
-    if found is not None:
-        raise StorageUnavailable(
-            f"the table {found[0]} uses the {found[1]} engine, which has no transactions; "
-            f"run ALTER TABLE {found[0]} ENGINE=InnoDB",
-            url=url,
-        )
 
 
 def _lock_name(name: str) -> str:

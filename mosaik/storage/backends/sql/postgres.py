@@ -2,7 +2,8 @@
 
 A store needs a server session of its own, because its settings and its advisory lock belong to the
 session. Poolers refuse or silently drop settings that are sent as startup options, so they are set
-after connecting and then read back. A pooler that shares sessions among clients is refused.
+after connecting and then read back. A pooler that shares sessions among clients is refused, and so is a
+server that has only one. Queries about the session end in FOR UPDATE, which leads them to the primary.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ _MISCONFIGURED: Final = re.compile(
 #: Seconds that a second connection waits for a free session of the pool.
 _PROBE_TIMEOUT: Final = 1.0
 _PROBE_ROUNDS: Final = 8
+_BACKEND: Final = "SELECT pg_backend_pid() FOR UPDATE"
 _SHARED_SESSIONS: Final = (
     "the connection pooler uses transaction pooling or statement pooling, but a store needs a session of "
     "its own for its lock and its settings; use session pooling (in PgBouncer: pool_mode = session for "
@@ -93,6 +95,8 @@ class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
     sslnegotiation: str = ""
     ssl_min_protocol_version: str = ""
     ssl_max_protocol_version: str = ""
+    min_protocol_version: str = ""
+    max_protocol_version: str = ""
     channel_binding: str = ""
     require_auth: str = ""
     requirepeer: str = ""
@@ -149,6 +153,7 @@ class PostgresDialect:
         def connect() -> object:
             driver = _connect(url, arguments, options.timeout)
             try:
+                _refuse_single_user_mode(driver, url.text())
                 self._pooled_backend = _pooled_backend(
                     driver, lambda: _connect(url, arguments, _PROBE_TIMEOUT), url.text()
                 )
@@ -174,7 +179,7 @@ class PostgresDialect:
             ),
             {"timeout": f"{self._session_timeout}s"},
         )
-        where = select(func.current_database(), func.current_schema())
+        where = select(func.current_database(), func.current_schema()).with_for_update()
         database, schema = connection.execute(where).one()
         if schema is None:
             raise StorageUnavailable(
@@ -191,14 +196,15 @@ class PostgresDialect:
     def check_session(self, connection: Connection, url: str) -> None:
         if self._pooled_backend is None:
             return
-        backend = connection.exec_driver_sql("SELECT pg_backend_pid()").scalar()
+        backend = connection.exec_driver_sql(_BACKEND).scalar()
         if backend != self._pooled_backend:
             raise StorageUnavailable(_SHARED_SESSIONS, url=url)
 
     def try_lock(self, connection: Connection, name: str) -> bool:
         from sqlalchemy import func, select
 
-        return bool(connection.execute(select(func.pg_try_advisory_lock(_lock_id(name)))).scalar())
+        lock = select(func.pg_try_advisory_lock(_lock_id(name))).with_for_update()
+        return bool(connection.execute(lock).scalar())
 
     def lock_holder(self, connection: Connection, name: str) -> LockHolder:
         from sqlalchemy import text
@@ -222,7 +228,7 @@ class PostgresDialect:
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
 
-        connection.execute(select(func.pg_advisory_unlock(_lock_id(name))))
+        connection.execute(select(func.pg_advisory_unlock(_lock_id(name))).with_for_update())
 
     def upsert(self, table: Table) -> Executable:
         from sqlalchemy.dialects.postgresql import insert
@@ -237,17 +243,16 @@ class PostgresDialect:
             return None  # Only a transaction is sure to stay in the session that was checked.
         return _CONDITIONAL_UPSERT.format(", ".join(["(%b, %b::bigint, %b)"] * count))
 
-    def settings(self, connection: Connection, url: str) -> ServerSettings:
-        from sqlalchemy import text
+    def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
+        del connection
+        return {name: f"current_setting('{name}')" for name in (*_REPORTED, "server_version")}
 
+    def settings(self, found: Mapping[str, str], url: str) -> ServerSettings:
         del url
-        values = {
-            name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in _REPORTED
-        }
-        version = connection.execute(text("SHOW server_version")).scalar()
+        values = {name: found[name] for name in _REPORTED}
         flushed = values["synchronous_commit"] in _FLUSHED
         return ServerSettings(
-            engine=f"PostgreSQL {version}",
+            engine=f"PostgreSQL {found['server_version']}",
             values=values,
             kill_safe=flushed,
             power_safe=flushed and values["fsync"] == "on" == values["full_page_writes"],
@@ -299,8 +304,25 @@ def _connect(url: StorageURL, arguments: dict[str, Any], timeout: float) -> psyc
 
 def _backend(driver: psycopg.Connection[Any]) -> int:
     """Return the id of the server process that runs this connection's next statement."""
-    [(pid,)] = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchall()
+    [(pid,)] = driver.execute(_BACKEND, prepare=False).fetchall()
     return int(pid)
+
+
+def _refuse_single_user_mode(driver: psycopg.Connection[Any], url: str) -> None:
+    import psycopg
+
+    query = "SELECT backend_type FROM pg_stat_get_activity(pg_backend_pid())"
+    try:
+        found = driver.execute(query, prepare=False).fetchall()
+    except psycopg.ProgrammingError:  # A server with many tenants may deny the function.
+        return
+    if found == [("standalone backend",)]:
+        raise StorageUnavailable(
+            "the server runs in single-user mode, as PGlite does, so all clients share one session, but "
+            "a store needs its own for its lock and its transactions; use a PostgreSQL server, or the "
+            "sqlite backend",
+            url=url,
+        )
 
 
 def _pooled_backend(
@@ -337,7 +359,7 @@ def _configure(driver: psycopg.Connection[Any], settings: Mapping[str, object], 
         ([*settings], [str(value) for value in settings.values()]),
     )
     for name in _VERIFIED:
-        [(found,)] = driver.execute("SELECT current_setting(%s)", (name,)).fetchall()
+        [(found,)] = driver.execute("SELECT current_setting(%s) FOR UPDATE", (name,)).fetchall()
         if found != settings.get(name, found):
             raise StorageUnavailable(
                 f"{name} was set to {settings[name]}, but the session has {found}; a pooler or proxy in "

@@ -98,10 +98,11 @@ select_logs_between: Final = select(meta.c.log).where(meta.c.log.between(_first,
 select_segments_from: Final = _segments.where(rows.c.first >= _start_of_segment).order_by(
     rows.c.first
 )
-select_segments_between: Final = _segments.where(rows.c.first.between(_first, _last)).order_by(
-    rows.c.first
+# These two become subqueries, where a LIMIT would make MariaDB copy segments to a temporary table.
+select_segments_between: Final = _segments.where(rows.c.first.between(_first, _last))
+select_last_segment: Final = _segments.where(
+    rows.c.first == select(func.max(rows.c.first)).where(_of_log).scalar_subquery()
 )
-select_last_segment: Final = _segments.order_by(rows.c.first.desc()).limit(1)
 delete_meta: Final = delete(meta).where(meta.c.log == _log)
 delete_segments: Final = delete(rows).where(_of_log, rows.c.first.between(_first, _last))
 
@@ -130,10 +131,15 @@ def ensure(connection: Connection, url: str) -> None:
     elif found in REVISIONS:
         _migrate(connection)
     else:
-        remedy = "upgrade mosaik" if found > REVISIONS[-1] else "use a new database"
-        raise StorageMismatch(
-            f"the database has schema {found}; this mosaik knows {REVISIONS[-1]}: {remedy}", url=url
-        )
+        raise unknown_revision(found, url)
+
+
+def unknown_revision(found: str, url: str) -> StorageMismatch:
+    """Return the error for a database whose revision this release cannot use."""
+    remedy = "upgrade mosaik" if found > REVISIONS[-1] else "use a new database"
+    return StorageMismatch(
+        f"the database has schema {found}; this mosaik knows {REVISIONS[-1]}: {remedy}", url=url
+    )
 
 
 def _create_tables(connection: Connection, url: str) -> None:
@@ -150,9 +156,12 @@ def _create_tables(connection: Connection, url: str) -> None:
             url=url,
         )
     version = version_table(connection)
+    version.create(connection, checkfirst=True)
+    # A proxy may have sent the reads to a standby that lags. Only a write is sure to see the revision.
+    if connection.execute(version.update().values(version_num=version.c.version_num)).rowcount:
+        return
     metadata.drop_all(connection)
     metadata.create_all(connection)
-    version.create(connection, checkfirst=True)
     connection.execute(version.insert().values(version_num=REVISIONS[-1]))
 
 

@@ -134,7 +134,8 @@ def test_append_after_the_store_changed_writes_nothing(
     server.execute(f"UPDATE mosaik_stores SET {update} WHERE name = 'a'")
     with pytest.raises(StorageLocked):
         engine.commit([Change(log=LOG, segments=[(1, b"replaced"), (2, b"added")])])
-    assert stored(engine) == APPEND[0].segments
+    with closing(open_engine(server, Unlocked())) as reopened:
+        assert stored(reopened) == APPEND[0].segments
 
 
 def test_append_during_a_takeover_waits_and_writes_nothing(
@@ -145,7 +146,7 @@ def test_append_during_a_takeover_waits_and_writes_nothing(
         append = threads.submit(engine.commit, APPEND)
         wait_until_blocked(server, append, by=successor.info.backend_pid)
     assert isinstance(append.exception(), StorageLocked)
-    assert not stored(engine)
+    assert not server.execute("SELECT first FROM mosaik_rows")
 
 
 def test_takeover_during_an_append_waits_and_sees_it(

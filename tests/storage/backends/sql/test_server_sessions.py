@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import ConfigError, StorageLocked
+from mosaik.errors import ConfigError, StorageLocked, StorageUnavailable
 from mosaik.storage import open_storage
 from mosaik.storage.engine import Change
 from mosaik.storage.store import pool
@@ -42,6 +42,17 @@ def test_lock_applies_to_every_spelling_of_the_url(
                 url.replace("?", "/?").replace("lock_timeout=1s", "lock_timeout=0s"), peer=PEER
             )
     first.close()
+
+
+def test_server_with_one_shared_session_is_refused(fresh: ServerUnderTest) -> None:
+    if fresh.kind.name != "postgres":
+        pytest.skip("only PostgreSQL has a single-user mode")
+    fresh.execute(  # This is what PGlite answers.
+        "CREATE FUNCTION pg_stat_get_activity(int) RETURNS TABLE (backend_type text) "
+        "LANGUAGE sql AS $$SELECT 'standalone backend'$$"
+    )
+    with pytest.raises(StorageUnavailable, match="all clients share one session"):
+        open_storage(f"{fresh.base}&options=-csearch_path={fresh.space},pg_catalog", peer=PEER)
 
 
 #: The child reports that it exists, and runs until its standard input is closed.
