@@ -127,7 +127,7 @@ simulate: $(DEV_STAMP)
 cards: $(DEV_STAMP)
 	@$(BIN)/python -m tests.cards $(ARGS)
 
-# It needs PostgreSQL and MariaDB, as the tests find them.
+# It needs PostgreSQL, MariaDB and MySQL, as the tests find them.
 golden: $(DEV_STAMP)
 	@$(BIN)/python -m tests.golden.record
 

@@ -43,7 +43,7 @@ def print_sql(dialect: str, schema: str = "") -> None:
         if schema:
             quoted = context.get_context().dialect.identifier_preparer.quote(schema)
             context.execute(f"SET LOCAL search_path = {quoted}")
-        if dialect == "mariadb":
+        if dialect == "mysql":
             context.execute("SET SESSION default_storage_engine = InnoDB")
         context.run_migrations()
 
@@ -52,7 +52,8 @@ def run_on_server(url: StorageURL) -> None:
     plugin = postgresql if url.scheme == "postgresql" else mariadb
     options = read_options(url, plugin.options)
     if context.is_offline_mode():
-        print_sql(url.scheme, url.query.get("schema", ""))
+        # MariaDB accepts MySQL's statements, but not the other way around.
+        print_sql(url.scheme.replace("mariadb", "mysql"), url.query.get("schema", ""))
         return
     with plugin.migrating(url, options) as connection:
         migrate(connection)
@@ -69,7 +70,7 @@ def run_command() -> None:
         run_on_server(normalize(StorageURL.parse(text)))
     elif backend != "sqlite":
         raise CommandError(
-            "name a PostgreSQL, MariaDB or SQLite database, with sqlalchemy.url in alembic.ini or "
+            "name a PostgreSQL, MariaDB, MySQL or SQLite database, with sqlalchemy.url in alembic.ini or "
             "with -x url=URL"
         )
     elif context.is_offline_mode():

@@ -2,7 +2,7 @@
 
 The table includes the example plugin and the database servers. If a server's programs are
 installed, a private instance is started, which the kit may kill. Otherwise the server named by
-`MOSAIK_TEST_POSTGRES_URL` or `MOSAIK_TEST_MARIADB_URL` is used.
+`MOSAIK_TEST_POSTGRES_URL`, `MOSAIK_TEST_MARIADB_URL` or `MOSAIK_TEST_MYSQL_URL` is used.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from bench.report import DOCS, write
-from mosaik.storage import list_backends
+from mosaik.storage import list_backends, server_url
 from mosaik.testing.storage import (
     BackendUnderTest,
     Guarantee,
@@ -85,7 +85,7 @@ def main(arguments: Sequence[str]) -> int:
 def card_of(name: str) -> ReportCard | str:
     """Return the report card of a backend, or the reason why it cannot be checked."""
     problems = {each.scheme: each.problem for each in list_backends()}
-    if problem := problems.get(name, "not installed"):
+    if problem := problems.get(server_url.SERVERS.get(name, name), "not installed"):
         return problem
     if name in BACKENDS:
         waived = () if shutil.which("strace") else NEED_TRACING

@@ -220,6 +220,9 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         )
         for name in _KILLED_BACKENDS
     },
+    "kills-mysql": SoakPart(
+        "1,000 nodes killed on mysql, and its server 200 times", 40, _kill("mysql", "--kill-server")
+    ),
     "kills-encrypted": SoakPart("250 nodes killed, with encryption at rest", 10, _kill_encrypted),
     **{
         f"clients-{check}": SoakPart(summary, 6, _clients(check))

@@ -16,8 +16,10 @@ depends_on = None
 
 
 KEY = sa.LargeBinary(32).with_variant(VARBINARY(36), "mysql", "mariadb")
+# MariaDB runs only the first comment, and MySQL only the second.
+EXACT = sa.quoted_name("/*M! utf8mb4_nopad_bin */ /*!80017 utf8mb4_0900_bin */", quote=False)
 NAME = sa.String(128).with_variant(
-    VARCHAR(128, charset="utf8mb4", collation="utf8mb4_nopad_bin"), "mysql", "mariadb"
+    VARCHAR(128, charset="utf8mb4", collation=EXACT), "mysql", "mariadb"
 )
 BYTES = sa.LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
 

@@ -76,7 +76,7 @@ def engine_url(candidate: object) -> EngineURL | None:
         return None
     if engine.name not in SERVERS:
         raise ConfigError(
-            f"an engine must connect to PostgreSQL or MariaDB, not to {engine.name}; for a log in an "
+            f"an engine must connect to PostgreSQL, MariaDB or MySQL, not to {engine.name}; for a log in an "
             "SQLite file of its own, pass SqliteLogStore(path)"
         )
     if engine.dialect.is_async or engine.driver not in {"psycopg", "pymysql"}:

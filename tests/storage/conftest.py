@@ -47,7 +47,7 @@ def opened(backend: str, tmp_path: Path) -> Iterator[OpenBackend]:
         store.close()
 
 
-@pytest.fixture(scope="session", params=["mariadb", "postgres"])
+@pytest.fixture(scope="session", params=["mariadb", "postgres", "mysql"])
 def subject(request: pytest.FixtureRequest) -> Iterator[ServerUnderTest]:
     """Provide a database server for the session. Skips if there is none, unless it is required."""
     for driver in ("sqlalchemy", "psycopg", "pymysql"):

@@ -77,7 +77,10 @@ def test_golden_store_opens_with_expected_contents(
 @pytest.mark.slow
 @pytest.mark.parametrize("name", KINDS)
 def test_golden_rows_on_a_server_open_with_expected_contents(name: str, golden: Path) -> None:
-    statements = gzip.decompress((golden / f"{name}.sql.gz").read_bytes()).decode().split(";\n")
+    dump = golden / f"{name}.sql.gz"
+    if name == "mysql" and not dump.exists():
+        pytest.skip("this release did not support MySQL")
+    statements = gzip.decompress(dump.read_bytes()).decode().split(";\n")
     with closing(ServerUnderTest(KINDS[name], *find_or_skip(KINDS[name]))) as server:
         for statement in statements:
             server.execute(statement)

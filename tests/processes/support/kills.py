@@ -22,7 +22,13 @@ from typing import Any, Final
 from mosaik.errors import MosaikError
 from mosaik.machines import Map
 from mosaik.testing import Cluster, ClusterNode, Recorder, assert_nothing_lost
-from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find
+from tests.storage.backends.sql.servers import (
+    KINDS,
+    PrivateServer,
+    ServerUnderTest,
+    find,
+    start_private_server,
+)
 from tests.storage.stores import encrypted_stores
 from tests.testing.linearizability.kinds import is_exchange, is_read
 from tests.testing.linearizability.stale import assert_linearizable_and_stale_read_caught
@@ -50,6 +56,8 @@ KEYS: Final = 4
 REKILL_PROBABILITY: Final = 0.25
 #: Maximum random delay before a kill, in seconds, once the group is serving again.
 MAX_KILL_DELAY: Final = 0.3
+#: Kills of nodes for each kill of their database server.
+KILLS_PER_SERVER_KILL: Final = 5
 #: Seconds before a client retries after an error.
 RETRY_DELAY: Final = 0.02
 
@@ -60,18 +68,22 @@ class KillRun:
     Args:
         cluster: A cluster whose nodes are all online.
         seed: Determines the clients' operations, and the victims and timing of the kills.
+        server: The database server of the nodes' stores, if it is to be killed too.
 
     Attributes:
         recorder: The clients' operations and their results.
         changes: The interval from each leader's death to its successor, on the history's clock.
         kills: The number of kills so far.
+        server_kills: The same for the server.
     """
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: Cluster, seed: int, server: PrivateServer | None = None) -> None:
         self.cluster: Final = cluster
         self.recorder: Final = Recorder()
         self.changes: Final[list[tuple[float, float]]] = []
         self.kills = 0
+        self.server_kills = 0
+        self._server: Final = server
         self._client_rng: Final = random.Random(seed)
         # Use a separate generator, so that the kills do not depend on how many operations the
         # clients complete.
@@ -91,7 +103,17 @@ class KillRun:
                 if self.kills < kills and self._kill_rng.random() < REKILL_PROBABILITY:
                     await self._kill_during_startup()
                 await self._victim.wait_for_event("online")
+                if self._server and self.server_kills < self.kills // KILLS_PER_SERVER_KILL:
+                    await self._kill_server(self._server)
             self._finished.set()
+
+    async def _kill_server(self, server: PrivateServer) -> None:
+        await self._wait_for_acks(20)
+        server.kill()
+        self.server_kills += 1
+        # Not in a thread, because the server dies with the thread that started it.
+        server.start()
+        await self._wait_for_acks(20)
 
     async def _kill_during_startup(self) -> None:
         """Kill the last victim again while it opens its store, replays its log or catches up."""
@@ -159,7 +181,13 @@ async def _kill(node: ClusterNode) -> None:
 
 
 async def run(
-    storage: str, kills: int, seed: int, directory: Path, *, snapshots: bool = False
+    storage: str,
+    kills: int,
+    seed: int,
+    directory: Path,
+    *,
+    snapshots: bool = False,
+    server: PrivateServer | None = None,
 ) -> dict[str, int]:
     """Run one round of kills under load, then restart all nodes and check the results.
 
@@ -167,6 +195,7 @@ async def run(
         storage: The nodes' storage URL, as for `Cluster`.
         snapshots: Take snapshots so often that a restarted node usually has to download one.
             Without them, every acknowledged command is also looked up in every log.
+        server: As for `KillRun`.
 
     Returns:
         The counters of the round.
@@ -178,7 +207,7 @@ async def run(
     policy = FREQUENT_SNAPSHOTS if snapshots else {"enabled": False}
     async with Cluster(directory, storage=storage, consensus=FAST, snapshots=policy) as cluster:
         await cluster.wait_online()
-        kill_run = KillRun(cluster, seed)
+        kill_run = KillRun(cluster, seed, server)
         await kill_run.run(kills)
         recorder = kill_run.recorder
         # Check coverage without the final reads, which would satisfy it trivially.
@@ -197,6 +226,7 @@ async def run(
     return {
         "kills": kill_run.kills,
         "leaders killed": len(kill_run.changes),
+        "server kills": kill_run.server_kills,
         "acknowledged": len(recorder.acknowledged),
         "pruned": min(log.last_pruned.index for log in logs.values()),
         "operations": len(operations),
@@ -213,13 +243,14 @@ async def _read_all_keys(recorder: Recorder, nodes: tuple[ClusterNode, ...]) -> 
 
 
 @contextmanager
-def storage_of(backend: str) -> Generator[str]:
+def storage_of(backend: str, server: PrivateServer | None = None) -> Generator[str]:
     """Yield the nodes' storage URL for a backend, starting a database server if it needs one."""
     kind = KINDS.get(backend)
     if kind is None:
         yield backend
         return
-    with closing(ServerUnderTest(kind, *find(kind))) as subject:
+    found = (server.url, server) if server else find(kind)
+    with closing(ServerUnderTest(kind, *found)) as subject:
         yield subject.base + "&store={node}"
 
 
@@ -231,12 +262,21 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--snapshots", action="store_true")
     parser.add_argument("--encrypted", action="store_true")
+    parser.add_argument("--kill-server", action="store_true")
     options = parser.parse_args(arguments)
+    server = start_private_server(KINDS[options.backend]) if options.kill_server else None
     directory = Path(tempfile.mkdtemp(prefix="mosaik-kills-"))
     try:
-        with storage_of(options.backend) as storage, encrypted_stores(options.encrypted):
+        with storage_of(options.backend, server) as storage, encrypted_stores(options.encrypted):
             result = asyncio.run(
-                run(storage, options.kills, options.seed, directory, snapshots=options.snapshots)
+                run(
+                    storage,
+                    options.kills,
+                    options.seed,
+                    directory,
+                    snapshots=options.snapshots,
+                    server=server,
+                )
             )
     except BaseException:  # including Ctrl-C: keep the files for inspection
         print(f"the nodes' stores and logs are in {directory}", file=sys.stderr)

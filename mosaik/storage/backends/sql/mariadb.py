@@ -1,4 +1,7 @@
-"""The MariaDB backend, through PyMySQL."""
+"""The backend for MariaDB and MySQL, through PyMySQL.
+
+The server says which of the two it is. The URL does not, since ``mysql://`` often leads to MariaDB.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +46,11 @@ _REPORTED: Final = (
 _UNSAFE_TABLE: Final = """(
     SELECT coalesce(min(table_name), '') FROM information_schema.tables
     WHERE table_schema = DATABASE() AND left(table_name, 7) = 'mosaik_' AND engine <> 'InnoDB')"""
+#: MySQL can run without a redo log, and no variable shows that. A crash then ruins the whole server.
+_REDO_LOG: Final = """(
+    SELECT variable_value FROM performance_schema.global_status
+    WHERE variable_name = 'Innodb_redo_log_enabled')"""
+_OLDEST_MYSQL: Final = (8, 4)
 #: The longest statement, in bytes. The driver may have to escape every byte of the largest segment.
 _MIN_PACKET: Final = 2 * MAX_ENTRY_SIZE + 16 * SEGMENT_SIZE
 #: ER_DISK_FULL and ER_RECORD_FILE_FULL.
@@ -60,11 +68,12 @@ _TRANSIENT: Final = {
     *(1290, 1792, 1836),  # read-only
     *(1037, 1040, 1041, 1135, 1203, 1226),  # out of memory or connections
     *(1205, 1213, 1969),  # a timeout or a deadlock
+    *(3024, 3032, 4031),  # MySQL: a timeout, offline mode, or an idle session that was ended
 }
 
 
 class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
-    """Options of a ``mariadb://`` URL, in addition to `ServerOptions`.
+    """Options of a ``mariadb://`` or ``mysql://`` URL, in addition to `ServerOptions`.
 
     Attributes:
         socket: The path of the server's Unix socket, used instead of a host.
@@ -97,13 +106,13 @@ class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
 
 
 class MariaDBDialect:
-    """The `Dialect` of MariaDB."""
+    """The `Dialect` of MariaDB and MySQL."""
 
     def connect(self, url: StorageURL, options: MariaDBOptions, store: str) -> Engine:
         del store
         if "," in url.host:
             raise ConfigError(
-                f"{url} names several hosts, but MariaDB's driver takes one; use a name or a proxy "
+                f"{url} names several hosts, but PyMySQL takes one; use a name or a proxy "
                 "that leads to the primary"
             )
 
@@ -120,7 +129,7 @@ class MariaDBDialect:
                 raise
             return driver
 
-        return create_engine("mariadb+pymysql", connect)
+        return create_engine("mysql+pymysql", connect)
 
     def socket_descriptor(self, driver: Any) -> int:
         return int(driver._sock.fileno())
@@ -128,7 +137,11 @@ class MariaDBDialect:
     def prepare_session(self, connection: Connection, url: str) -> str:
         from sqlalchemy import func, select
 
-        del url
+        version = connection.dialect.server_version_info or ()
+        if _is_mysql(connection) and version < _OLDEST_MYSQL:
+            raise ConfigError(
+                f"{url} leads to MySQL {'.'.join(map(str, version))}; use MySQL 8.4 or newer, or MariaDB"
+            )
         # At higher levels a DELETE takes gap locks, which can block another store's INSERT.
         connection.exec_driver_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
         return str(connection.execute(select(func.database())).scalar())
@@ -148,11 +161,11 @@ class MariaDBDialect:
         session = connection.execute(select(func.is_used_lock(_lock_name(name)))).scalar()
         if session is None:
             return LockHolder()
-        query = text("SELECT host, time_ms FROM information_schema.processlist WHERE id = :id")
+        query = text("SELECT host, time FROM information_schema.processlist WHERE id = :id")
         row = connection.execute(query, {"id": session}).first()
         if row is None:
             return LockHolder(f"session {session}")
-        return LockHolder(f"session {session} (from {row[0]})", float(row[1]) / 1000)
+        return LockHolder(f"session {session} (from {row[0]})", float(row[1]))
 
     def unlock(self, connection: Connection, name: str) -> None:
         from sqlalchemy import func, select
@@ -179,6 +192,8 @@ class MariaDBDialect:
         # Not every version has every variable.
         known = connection.scalars(query, {"names": _REPORTED}).all()
         expressions = {name: f"@@{name}" for name in _REPORTED if name in known}
+        if _is_mysql(connection):
+            expressions["innodb_redo_log_enabled"] = _REDO_LOG
         return {**expressions, "version": "version()", "unsafe_table": _UNSAFE_TABLE}
 
     def settings(self, found: Mapping[str, str], url: str) -> ServerSettings:
@@ -199,11 +214,12 @@ class MariaDBDialect:
                 "max_allowed_packet = 67108864 and add that to the server's configuration",
                 url=url,
             )
+        is_logged = values.get("innodb_redo_log_enabled", "ON") == "ON"
         return ServerSettings(
-            engine=f"MariaDB {version}",
+            engine=f"{'MariaDB' if 'MariaDB' in version else 'MySQL'} {version}",
             values=values,
-            kill_safe=values["innodb_flush_log_at_trx_commit"] != "0",
-            power_safe=_is_power_safe(values),
+            kill_safe=is_logged and values["innodb_flush_log_at_trx_commit"] != "0",
+            power_safe=is_logged and _is_power_safe(values),
         )
 
     def is_transient(self, error: BaseException) -> bool:
@@ -215,6 +231,10 @@ class MariaDBDialect:
         return code in _DISK_FULL or (
             code == _ENGINE_ERROR and _NO_SPACE.search(str(message)) is not None
         )
+
+
+def _is_mysql(connection: Connection) -> bool:
+    return not getattr(connection.dialect, "is_mariadb", False)
 
 
 def _connect(url: StorageURL, options: MariaDBOptions) -> Any:
@@ -283,7 +303,7 @@ def _is_power_safe(values: Mapping[str, str]) -> bool:
     binlog_synced = values["log_bin"] == "OFF" or values["sync_binlog"] == "1"
     return (
         values["innodb_flush_log_at_trx_commit"] in {"1", "3"}
-        and values["innodb_doublewrite"] == "ON"
+        and values["innodb_doublewrite"] in {"ON", "DETECT_AND_RECOVER"}
         and values.get("innodb_flush_method", "").lower() not in _UNSYNCED
         and binlog_synced
     )

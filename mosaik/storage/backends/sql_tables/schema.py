@@ -23,6 +23,7 @@ from sqlalchemy import (
     delete,
     func,
     inspect,
+    quoted_name,
     select,
 )
 from sqlalchemy.dialects.mysql import LONGBLOB, VARBINARY, VARCHAR
@@ -39,9 +40,11 @@ metadata: Final = MetaData()
 # MariaDB's plain BLOB is limited to 64 KiB and cannot be a key. On a server, a log's key is
 # prefixed with its store's 4-byte number.
 _KEY: Final = LargeBinary(32).with_variant(VARBINARY(36), "mysql", "mariadb")
-# MariaDB's default collation would treat "Node" and "node " as the same name.
+# A default collation would treat "Node" and "node " as the same name. MariaDB and MySQL have different
+# names for the exact one. Each runs only its own comment, so printed SQL suits both.
+_EXACT: Final = quoted_name("/*M! utf8mb4_nopad_bin */ /*!80017 utf8mb4_0900_bin */", quote=False)
 _NAME: Final = String(MAX_STORE_NAME).with_variant(
-    VARCHAR(MAX_STORE_NAME, charset="utf8mb4", collation="utf8mb4_nopad_bin"), "mysql", "mariadb"
+    VARCHAR(MAX_STORE_NAME, charset="utf8mb4", collation=_EXACT), "mysql", "mariadb"
 )
 _BYTES: Final = LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import gc
 import os
 import random
+import re
 import secrets
 import shutil
 import signal
@@ -138,6 +139,9 @@ class _MariaDB(Kind):
     name, scheme, driver = "mariadb", "mariadb", "mariadb+pymysql"
     ready = b"ready for connections"
 
+    def _server(self) -> str:
+        return _program("mariadbd", Path("/usr/sbin"))
+
     def make(self, directory: Path, user: str | None) -> None:
         # Concurrent installations use the same names for temporary tables, so each needs its own
         # directory.
@@ -149,14 +153,14 @@ class _MariaDB(Kind):
         _run([*command, f"--tmpdir={scratch}", "--auth-root-authentication-method=normal"], user)
 
     def command(self, directory: Path, port: int, settings: Sequence[str]) -> list[str]:
-        program = _program("mariadbd", Path("/usr/sbin"))
+        program = self._server()
         defaults = [f"port={port}", "bind-address=127.0.0.1", f"socket={directory}/socket"]
         defaults += [f"datadir={directory}/data", f"tmpdir={directory}/tmp"]
         defaults += [f"max-allowed-packet={PACKET}"]
         return [program, "--no-defaults", *(f"--{each}" for each in (*defaults, *settings))]
 
     def url(self, port: int) -> str:
-        return f"mariadb://root@127.0.0.1:{port}/test"
+        return f"{self.scheme}://root@127.0.0.1:{port}/test"
 
     def container(self) -> str:
         from testcontainers.community.mysql import MySqlContainer
@@ -168,7 +172,31 @@ class _MariaDB(Kind):
         return _start_container(make)
 
 
-KINDS: Final[dict[str, Kind]] = {kind.name: kind for kind in (_Postgres(), _MariaDB())}
+class _MySQL(_MariaDB):
+    name, scheme, driver = "mysql", "mysql", "mysql+pymysql"
+
+    def _server(self) -> str:
+        program = _program("mysqld", Path("/usr/sbin"))
+        said = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
+        version = re.search(r"Ver (\d+)\.(\d+)", said.stdout)
+        if "MariaDB" in said.stdout or not version or tuple(map(int, version.groups())) < (8, 4):
+            raise NoServer(f"{program} is not MySQL 8.4 or newer")
+        return program
+
+    def make(self, directory: Path, user: str | None) -> None:
+        command = [self._server(), "--no-defaults", f"--datadir={directory}/data"]
+        _run(["mkdir", f"{directory}/tmp"], user)
+        (directory / "init").write_text("CREATE DATABASE test;\n")
+        _run([*command, "--initialize-insecure", f"--init-file={directory}/init"], user)
+
+    def command(self, directory: Path, port: int, settings: Sequence[str]) -> list[str]:
+        return super().command(directory, port, ["mysqlx=OFF", *settings])
+
+    def container(self) -> str:
+        raise NoServer("conda-forge has it as mysql-server")
+
+
+KINDS: Final[dict[str, Kind]] = {kind.name: kind for kind in (_Postgres(), _MariaDB(), _MySQL())}
 
 
 def _run(command: Sequence[str], user: str | None) -> None:

@@ -217,7 +217,7 @@ def test_store_opens_through_socket_and_mutual_tls(private: PrivateServer) -> No
         tls.replace(authority.file, "missing.pem"),
         tls.replace("127.0.0.1", "localhost"),
     ]
-    if private.kind.name == "mariadb":
+    if private.kind.name != "postgres":
         wrong.append(tls.replace(f"ssl_ca={authority.file}", "ssl_verify_cert=true"))
     for each in wrong:
         with pytest.raises(StorageUnavailable) as refused:

@@ -21,6 +21,7 @@ from mosaik.errors import (
 )
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import Capability, StorageURL, open_existing, open_storage
+from mosaik.storage.server_url import normalize
 from mosaik.testing.storage import Rule, RuleOutcome, rules, run_rule
 from mosaik.testing.storage.backend import PEER
 from tests.storage.support import OTHER, entries, identity
@@ -267,7 +268,7 @@ def test_describe_reports_the_server_settings(subject: ServerUnderTest, url: str
 
 
 def test_connection_error_names_the_url_without_its_password(subject: ServerUnderTest) -> None:
-    where = StorageURL.parse(subject.base)
+    where = normalize(StorageURL.parse(subject.base))
     wrong = f"{where.scheme}://user:kit-secret@127.0.0.1:1/nowhere?timeout=2s"
     with pytest.raises(StorageUnavailable) as raised:
         open_storage(wrong, peer=PEER)

@@ -14,7 +14,7 @@ from tests.storage.backends.sql import servers
 from tests.storage.backends.sql.servers import KINDS, Kind, find_or_skip
 
 
-@pytest.fixture(params=sorted(KINDS))
+@pytest.fixture(params=["mariadb", "postgres"])
 def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Kind:
     """A kind of server that is unavailable: no URL, no programs, and no Docker engine."""
     chosen = KINDS[request.param]

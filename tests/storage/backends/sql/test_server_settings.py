@@ -6,13 +6,14 @@ import logging
 import os
 import signal
 from collections.abc import Generator, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from mosaik.errors import StoragePoisoned, StorageUnavailable
+from mosaik.errors import ConfigError, StoragePoisoned, StorageUnavailable
 from mosaik.storage import Capability, open_storage
 from mosaik.storage.backends.sql import mariadb
 from mosaik.storage.backends.sql.mariadb import MariaDBDialect
@@ -36,6 +37,7 @@ from tests.storage.backends.sql.servers import (
 HOSTILE: Mapping[str, list[str]] = {
     "postgres": ["idle_session_timeout=1h", "default_transaction_isolation=serializable"],
     "mariadb": ["default-storage-engine=Aria"],
+    "mysql": ["default-storage-engine=MyISAM"],
 }
 
 
@@ -76,7 +78,8 @@ def test_session_overrides_harmful_server_settings(stores: ServerUnderTest, tmp_
         assert query(store, "SHOW transaction_isolation") == "read committed"
     else:
         assert query(store, "SELECT @@wait_timeout") == 30
-        assert query(store, "SELECT @@tx_isolation") == "READ-COMMITTED"
+        isolation = "tx_isolation" if stores.kind.name == "mariadb" else "transaction_isolation"
+        assert query(store, f"SELECT @@{isolation}") == "READ-COMMITTED"
         engines = stores.execute(
             "SELECT DISTINCT engine FROM information_schema.tables WHERE table_schema = DATABASE()"
         )
@@ -139,6 +142,7 @@ def test_unresponsive_server_times_out_and_poisons_the_store(
 # -- durability ------------------------------------------------------------------------------------
 
 UNSYNCED = [
+    ("mysql", "sync_binlog", "0", {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}),
     ("postgres", "fsync", "off", {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}),
     ("postgres", "full_page_writes", "off", {Capability.POWER_SAFE, Capability.SYNC_FAILURE_SAFE}),
     (
@@ -212,6 +216,24 @@ def test_open_refuses_too_small_max_allowed_packet(
         open_storage(stores.url(tmp_path), peer=PEER)
 
 
+@pytest.mark.slow
+def test_mysql_without_its_redo_log_is_not_durable(
+    own: PrivateServer, stores: ServerUnderTest
+) -> None:
+    require_kind(own, "mysql")
+    durable = {Capability.KILL_SAFE, Capability.POWER_SAFE}
+    for switch, expected in (("DISABLE", set[Capability]()), ("ENABLE", durable)):
+        stores.execute(f"ALTER INSTANCE {switch} INNODB REDO_LOG")
+        with closing(open_storage(stores.base, peer=PEER)) as store:
+            assert store.describe().capabilities & durable == expected
+
+
+def test_older_mysql_is_refused() -> None:
+    connection: Any = SimpleNamespace(dialect=SimpleNamespace(server_version_info=(8, 0, 40)))
+    with pytest.raises(ConfigError, match=r"MySQL 8\.0\.40; use MySQL 8\.4"):
+        MariaDBDialect().prepare_session(connection, "mysql://host/app")
+
+
 SAFE = {
     "innodb_flush_log_at_trx_commit": "1",
     "innodb_doublewrite": "ON",
@@ -229,6 +251,8 @@ SAFE = {
         ({"innodb_flush_log_at_trx_commit": "2"}, False),
         ({"innodb_doublewrite": "OFF"}, False),
         ({"innodb_doublewrite": "fast"}, False),
+        ({"innodb_doublewrite": "DETECT_ONLY"}, False),
+        ({"innodb_doublewrite": "DETECT_AND_RECOVER"}, True),
         ({"innodb_flush_method": "nosync"}, False),
         ({"innodb_flush_method": "O_DIRECT_NO_FSYNC"}, False),
         ({"log_bin": "ON"}, False),

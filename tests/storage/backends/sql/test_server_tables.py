@@ -95,10 +95,10 @@ def test_store_names_are_compared_byte_by_byte(fresh: ServerUnderTest) -> None:
 
 
 def test_open_refuses_table_without_transactions(fresh: ServerUnderTest, tmp_path: Path) -> None:
-    if fresh.kind.name != "mariadb":
+    if fresh.kind.name == "postgres":
         pytest.skip("PostgreSQL has only transactional tables")
     open_storage(fresh.url(tmp_path), peer=PEER).close()
-    fresh.execute("ALTER TABLE mosaik_rows ENGINE=Aria")
+    fresh.execute("ALTER TABLE mosaik_rows ENGINE=MyISAM")
     with pytest.raises(StorageUnavailable, match="ALTER TABLE mosaik_rows ENGINE=InnoDB"):
         open_storage(fresh.url(tmp_path), peer=PEER)
 
