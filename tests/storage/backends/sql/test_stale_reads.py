@@ -38,13 +38,15 @@ class Splitter:
 
     Attributes:
         is_on: Whether any read goes to the copy.
-        keeps_transactions: A transaction stays on the primary once it has written or locked.
+        keeps_transactions: A transaction stays on the primary once it has written.
+        heeds_locks: SELECT FOR UPDATE counts as a write.
     """
 
     def __init__(self, server: ServerUnderTest) -> None:
         self.server = server
         self.is_on = False
         self.keeps_transactions = True
+        self.heeds_locks = True
 
     def copy(self, where: str = "true") -> None:
         for name in TABLES:
@@ -56,9 +58,10 @@ class Splitter:
         self, connection: sa.Connection, _: object, statement: str, values: Any, *__: object
     ) -> tuple[str, Any]:
         state = connection.info
+        locks = self.heeds_locks and statement.endswith("FOR UPDATE")
         if statement in {"BEGIN", "COMMIT", "ROLLBACK"}:
             state.update(in_transaction=statement == "BEGIN", has_written=False)
-        elif not statement.startswith(("SELECT", "SHOW")) or statement.endswith("FOR UPDATE"):
+        elif not statement.startswith(("SELECT", "SHOW")) or locks:
             state["has_written"] = state.get("in_transaction")
         elif self.is_on and not (self.keeps_transactions and state.get("has_written")):
             statement = re.sub(rf"mosaik_({'|'.join(TABLES)})", r"stale_\1", statement)
@@ -125,6 +128,8 @@ def test_every_read_of_an_open_store_is_current_or_fails(
         current = [read(engine) for read in READS]
         splitter.is_on = True
         assert [read(engine) for read in READS] == current
+        splitter.heeds_locks = False
+        assert [read(engine) for read in READS] == current
         splitter.keeps_transactions = False
         for read in READS:
             with pytest.raises(StorageUnavailable, match="another copy"):
@@ -147,6 +152,7 @@ def test_open_refuses_a_newer_schema_that_the_copy_lacks(
 ) -> None:
     splitter.copy()
     splitter.is_on = True
+    splitter.heeds_locks = False
     fresh.execute("UPDATE mosaik_version SET version_num = '9999'")
     with pytest.raises(StorageMismatch, match="schema 9999"):
         open_storage(fresh.base, peer=PEER).close()
