@@ -13,7 +13,7 @@ from mosaik.errors import MosaikError
 from mosaik.storage import StorageURL, skip_mosaik_tables
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.backends.sql.postgres import postgresql
-from mosaik.storage.backends.sql_tables.schema import metadata, version_table_name
+from mosaik.storage.backends.sql_tables.schema import metadata, stores, version_table_name
 from mosaik.storage.server_url import SERVERS, normalize
 from mosaik.storage.url import read_options
 
@@ -22,11 +22,17 @@ def is_own(name: str | None, type_: str, parent_names: object) -> bool:
     return type_ != "table" or not skip_mosaik_tables(name, type_, parent_names)
 
 
+def type_differs(_context: object, _found: object, column: object, *_types: object) -> bool | None:
+    """Leave the comparison to Alembic, except for the column whose collation the server chooses."""
+    return False if column is stores.c.name else None
+
+
 def configure(dialect: str, **options: Any) -> None:
     context.configure(
         target_metadata=metadata,
         version_table=version_table_name(dialect),
         include_name=is_own,
+        compare_type=type_differs,
         **options,
     )
 

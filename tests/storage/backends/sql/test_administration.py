@@ -98,6 +98,7 @@ async def test_node_runs_with_documented_grants_on_tables_made_by_alembic(
         for statement in script.split(";")[:-1]:
             connection.exec_driver_sql(statement)
     assert "(head)" in alembic(fresh.base, "current")
+    alembic(fresh.base, "check")
     for grant in grants(fresh):
         fresh.execute(grant)
     for count in 1, 2:
