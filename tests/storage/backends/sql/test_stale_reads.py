@@ -18,6 +18,7 @@ from tests.storage.support import PEER, entries, identity
 pytest.importorskip("sqlalchemy")
 
 import sqlalchemy as sa
+from sqlalchemy import event
 
 from tests.storage.backends.sql.servers import ServerUnderTest, as_engine_store
 
@@ -75,9 +76,9 @@ def splitter(fresh: ServerUnderTest) -> Iterator[Splitter]:
     """Provide a splitter that is off, in front of a log with one entry."""
     append(fresh.base)
     made = Splitter(fresh)
-    sa.event.listen(sa.Engine, "before_cursor_execute", made.route, retval=True)
+    event.listen(sa.Engine, "before_cursor_execute", made.route, retval=True)
     yield made
-    sa.event.remove(sa.Engine, "before_cursor_execute", made.route)
+    event.remove(sa.Engine, "before_cursor_execute", made.route)
 
 
 def append(url: str) -> int:
