@@ -144,21 +144,26 @@ def _endure(number: int) -> Mapping[str, int]:
     return {"minutes": 60}
 
 
-def _mixed_code(number: int) -> Mapping[str, int]:
-    """Run three members with different bodies of the same commands, for ten minutes of faults."""
-    command = [sys.executable, "-m", "tests.processes.mixed_code", "--seed", str(number)]
-    done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
-    return {name: int(count) for name, count in json.loads(done.stdout).items()}
+def _campaign(module: str, *options: str) -> Callable[[int], Mapping[str, int]]:
+    """Return the round of a module in `tests.processes` that prints its counters."""
 
-
-def _clients(check: str, faults: int = 50) -> Callable[[int], Mapping[str, int]]:
     def run(number: int) -> Mapping[str, int]:
-        command = [sys.executable, "-m", "tests.processes.support.clients", check]
-        command += ["--faults", str(faults), "--seed", str(number)]
+        command = [
+            sys.executable,
+            "-m",
+            f"tests.processes.{module}",
+            *options,
+            "--seed",
+            str(number),
+        ]
         done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
         return {name: int(count) for name, count in json.loads(done.stdout).items()}
 
     return run
+
+
+def _clients(check: str, faults: int = 50) -> Callable[[int], Mapping[str, int]]:
+    return _campaign("support.clients", check, "--faults", str(faults))
 
 
 def _mdns(_: int) -> Mapping[str, int]:
@@ -237,8 +242,9 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     ),
     "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
     "mixed-code": SoakPart(
-        "ten minutes of faults while each member runs other code", 1, _mixed_code
+        "ten minutes of faults while each member runs other code", 1, _campaign("mixed_code")
     ),
+    "tasks": SoakPart("ten minutes of faults while tasks call a server", 1, _campaign("tasks")),
     "state": SoakPart(
         "20,000 random machines, restored and snapshotted",
         20,

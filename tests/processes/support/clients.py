@@ -8,11 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import random
-import shutil
-import sys
-import tempfile
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -27,6 +23,7 @@ from mosaik.machines.key_value import Delete, Get, Put, Transaction
 from mosaik.testing import Cluster, Recorder
 from mosaik.testing.linearizability import assert_linearizable
 from tests.processes.support import fencing, key_value, suspension, watchers
+from tests.processes.support.campaign import print_counts
 from tests.processes.support.kills import FAST, FREQUENT_SNAPSHOTS
 from tests.processes.support.leader_faults import LEADER_FAULTS, failed_leader
 from tests.testing.linearizability.key_value_model import KeyValueModel
@@ -181,14 +178,7 @@ def main() -> None:
     parser.add_argument("--faults", type=int, default=50)
     parser.add_argument("--seed", type=int, default=0)
     options = parser.parse_args()
-    directory = Path(tempfile.mkdtemp(prefix="mosaik-clients-"))
-    try:
-        result = asyncio.run(checks[options.check](options.faults, options.seed, directory))
-    except BaseException:  # including Ctrl-C: keep the files for inspection
-        print(f"the stores and logs are in {directory}", file=sys.stderr)
-        raise
-    shutil.rmtree(directory)
-    print(json.dumps(result))
+    print_counts("clients", partial(checks[options.check], options.faults, options.seed))
 
 
 if __name__ == "__main__":
