@@ -84,7 +84,13 @@ def main(arguments: Sequence[str]) -> int:
         "--postgres",
         default=os.environ.get("MOSAIK_TEST_POSTGRES_URL"),
         metavar="URL",
-        help="a server for `postgres-seq-put` (default: $MOSAIK_TEST_POSTGRES_URL)",
+        help="a server for `postgres-seq-put` and DBOS (default: $MOSAIK_TEST_POSTGRES_URL)",
+    )
+    parser.add_argument(
+        "--dbos-python",
+        default=sys.executable,
+        metavar="PATH",
+        help="a Python with DBOS, for `tasks`",
     )
     parser.add_argument("--against", help="the commit of `versus-etcd`, `baseline` and `records`")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
@@ -238,6 +244,19 @@ def _streams(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(run(options.items, min(options.runs, 3))))
 
 
+def _tasks(options: argparse.Namespace) -> Report:
+    from bench.tasks.compare import run  # It needs psycopg.
+
+    measured = run(
+        options.stores[-1],
+        postgres=options.postgres,
+        dbos_python=options.dbos_python,
+        runs=min(options.runs, 3),
+        seconds=2 * options.seconds,
+    )
+    return Report.of_tables(run_async(measured))
+
+
 PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "versus-etcd": _versus_etcd,
     "storage": _storage,
@@ -255,6 +274,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "monitoring": _monitoring,
     "busy": _busy,
     "streams": _streams,
+    "tasks": _tasks,
     "flood": _flood,
     "encryption": _encryption,
 }

@@ -9,13 +9,11 @@ from __future__ import annotations
 import sys
 import tempfile
 from collections import deque
-from collections.abc import Generator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
 from pathlib import Path
-from secrets import token_hex
 from statistics import median
 from typing import Final
-from urllib.parse import urlsplit
 
 import msgspec
 
@@ -25,6 +23,7 @@ from bench.groups.on_etcd import Etcd
 from bench.groups.on_mosaik import Mosaik, MosaikFront
 from bench.groups.rows import ROWS, Row
 from bench.groups.system import System, Workload
+from bench.postgres import temporary_database
 from bench.processes import ClientFailed, NotRun
 from bench.report import ROOT
 
@@ -100,7 +99,7 @@ async def run(
             kind = MosaikFront if row.variant == "front" else Mosaik
             for role, source in sources.items():
                 url = (
-                    stack.enter_context(_database(postgres))
+                    stack.enter_context(temporary_database(postgres, "store={node}"))
                     if row.variant == "postgres"
                     else storage
                 )
@@ -143,27 +142,6 @@ def _show_progress(name: str, row: RowResult, remaining: int) -> None:
     ratios = "".join(f", {each.median:.2f} of {role}" for role, each in row.ratios.items())
     rate = row.results["mosaik"].rate
     print(f"{name}: {rate:,.0f}/s{ratios} ({remaining} to go)", file=sys.stderr, flush=True)
-
-
-@contextmanager
-def _database(server: str | None) -> Generator[str]:
-    """Yield the nodes' storage URL in a temporary database."""
-    if not server:
-        raise NotRun("pass the URL of a server as --postgres")
-    import psycopg  # Only this row needs it.
-
-    name, parts = f"mosaik_bench_{token_hex(4)}", urlsplit(server)
-    query = f"{parts.query}&store={{node}}".lstrip("&")
-    try:
-        connection = psycopg.connect(server, autocommit=True)
-    except psycopg.OperationalError as error:
-        raise NotRun(str(error).splitlines()[0]) from None
-    with connection:
-        connection.execute(f"CREATE DATABASE {name}".encode())
-        try:
-            yield f"{parts.scheme}://{parts.netloc}/{name}?{query}"
-        finally:
-            connection.execute(f"DROP DATABASE {name} WITH (FORCE)".encode())
 
 
 async def _alternate(

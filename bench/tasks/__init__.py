@@ -1,0 +1,1 @@
+"""Tasks that do nothing, on three members and in a DBOS queue."""
