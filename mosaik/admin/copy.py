@@ -109,7 +109,7 @@ def require_new_target(store: Store, adding: Sequence[LogIdentity] | None = None
         raise StorageMismatch(
             f"the destination already has logs ({groups}), and a log is never overwritten; "
             "use a new location, or set that store aside first"
-            + (". `mosaik log reset --group ID` discards one log" if adding else ""),
+            + (". To add a group, name only the backup file of that group" if adding else ""),
             url=description.url,
         )
 

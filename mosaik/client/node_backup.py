@@ -13,9 +13,10 @@ from mosaik._system.syncs import sync_directory
 from mosaik._util.loops import run_in_thread
 from mosaik.client.operator import Operator, find_groups
 from mosaik.client.settings import Settings
-from mosaik.errors import StorageUnavailable
-from mosaik.primitives.ids import Digest
+from mosaik.errors import MosaikError, StorageUnavailable
+from mosaik.primitives.ids import FAMILY_SIZE, Digest
 from mosaik.storage.backup.file import backup_path
+from mosaik.storage.backup.format import check_backup, is_encrypted
 
 
 async def back_up_groups(
@@ -51,6 +52,19 @@ async def back_up_groups(
     except OSError as error:
         raise StorageUnavailable(f"{path} cannot be written: {error}") from error
     return str(path), size
+
+
+def find_omitted(directory: Path) -> list[bytes] | None:
+    """Return the member's groups that such a backup lacks, or None if that needs an encryption key."""
+    files = sorted(directory.iterdir(), key=lambda file: file.stat().st_size)
+    try:
+        known = check_backup(files[0], lambda _: None).header.groups
+    except MosaikError:
+        if is_encrypted(files[0]):
+            return None
+        raise
+    families = {bytes.fromhex(file.stem)[-FAMILY_SIZE:] for file in files}
+    return [group for group in known if group[-FAMILY_SIZE:] not in families]
 
 
 def _begin(draft: Path, path: Path) -> None:

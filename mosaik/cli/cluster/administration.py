@@ -1,7 +1,10 @@
 """The commands that call `Operator`, other than ``mosaik status``."""
 
+from pathlib import Path
+
 import click
 
+from mosaik._util.loops import run_in_thread
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import Exit, with_keys, with_operator
 from mosaik.cli.options import history_option, json_option
@@ -21,12 +24,13 @@ from mosaik.cli.output import (
     printable,
     progress_bar,
 )
-from mosaik.client.node_backup import back_up_groups
+from mosaik.client.node_backup import back_up_groups, find_omitted
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings
 from mosaik.errors import MosaikError
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.status import GroupReport, SnapshotReport
+from mosaik.primitives.ids import short
 
 
 @click.group()
@@ -171,14 +175,15 @@ async def backup(
     member: str | None,
     history: bool,
     as_json: bool,
-) -> None:
+) -> int:
     """Back up a running group to FILE.
 
     The member keeps serving while it sends its snapshot and committed entries, which are verified as they
     arrive. FILE must not exist. If it is a directory, a file named after the member and the time is
     created in it.
 
-    With --all-groups, FILE becomes a directory with one file for each group.
+    With --all-groups, FILE becomes a directory with one file for each group. If the member has further
+    groups, the command names them and exits with status 1.
 
     The backup is encrypted only if the member has an encryption key. Restore it with `mosaik
     log restore`.
@@ -194,6 +199,17 @@ async def backup(
                     file, member, history=history, on_progress=count
                 )
     print_result({"file": target, "bytes": size}, f"{target}: {format_size(size)}", as_json=as_json)
+    omitted = await run_in_thread(find_omitted, Path(target)) if all_groups else []
+    if omitted is None:
+        print_warning(
+            "without the encryption key, it is unknown whether the member has further groups"
+        )
+    elif omitted:
+        print_warning(
+            f"the backup LACKS the groups {', '.join(map(short, omitted))}. They must run, and the file "
+            "of --config must have a [groups.NAME] with the key_file of each"
+        )
+    return Exit.FAILED if omitted else Exit.OK
 
 
 @click.command()

@@ -43,7 +43,8 @@ class Unrestored:
         if paths := self._find(group):
             raise UnexpectedStore(
                 f"the node that was backed up had the group {short(group)}, but its log was not restored. "
-                "Stop this node, and add that group's backup with `mosaik log restore`. To start with an "
+                "Stop this node, and add that group's backup with `mosaik log restore`, with --new-cluster "
+                "unless the group still has a quorum. To start with an "
                 f"empty log, losing what no other member holds, run `rmdir {quote(str(paths[0]))}`",
                 found="no log of this group",
             )

@@ -123,6 +123,8 @@ async def test_backup_of_all_groups_restores_with_one_command(path: Path) -> Non
         await groups[2].execute(Counter.Increment(7))
         assert await run("backup night --all-groups --group locks") == 2
         assert await run("backup night --all-groups") == 0
+        await groups[1].close()
+        assert await run("backup incomplete --all-groups") == 1
     assert {*os.listdir("night")} == {f"{each.id.hex()}.backup" for each in groups}
     assert (
         await run("log restore night sqlite --data-dir new --new-cluster --all-groups --yes") == 0
