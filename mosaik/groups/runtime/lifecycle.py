@@ -79,7 +79,7 @@ from mosaik.groups.runtime.rotation import RetiredKeys
 from mosaik.groups.runtime.shared_server import watch_shared_server
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.groups.runtime.snapshots.rescue import needs_rescue, rescue_state
+from mosaik.groups.runtime.snapshots.rescue import needs_rescue, rescue_state, save_as_precaution
 from mosaik.groups.runtime.snapshots.resume import (
     ResumePoint,
     find_resume_point,
@@ -160,6 +160,8 @@ class RunningGroup:
         """False if the log that was opened last survives the process."""
         self._served = False
         self._rescue_outcome = ""
+        #: True from serving a log on a server until the server has confirmed it at the end.
+        self._is_unconfirmed = False
         #: The URL of the store, if its log had no other member when the node started.
         self._sole_store = ""
         #: The corruption that could not be repaired, and the indices that were.
@@ -362,6 +364,7 @@ class RunningGroup:
                 self._record_start(opened, core.view)
                 if not core.view.cluster_id:
                     self.guard.begin(volatile=opened.volatile)
+            self._is_unconfirmed = opened.store.remote is not None
             error = await self._wait_for_interrupt(opened)
             if error is not None:
                 raise error
@@ -372,6 +375,11 @@ class RunningGroup:
                 await opened.delete()
                 self._log_deleted = True
                 await self._delete_snapshots()
+            elif self._is_unconfirmed:
+                self._driver.stop(self.terminated)
+                with contextlib.suppress(StorageError):
+                    await opened.check()  # An idle node may not have noticed an outage yet.
+                    self._is_unconfirmed = False
         finally:
             self.opened = None
             self.files.detach()
@@ -575,6 +583,8 @@ class RunningGroup:
             )
             self._rescue_outcome = f". {outcome}"
             log.error("%s: %s", self.config, outcome)
+        elif self._is_unconfirmed and isinstance(self.cause, StorageError | None):
+            await save_as_precaution(str(self.config), applier, stored, self._archive)
 
     def terminated(self) -> GroupTerminated:
         """Return a new `GroupTerminated` error whose cause is the error that ended the group, if any."""

@@ -56,6 +56,8 @@ class SnapshotArchive:
         #: The endings of the files that are known to have been intact.
         self._endings: dict[str, bytes] = {}
         self._failed_checks = 0
+        #: The files that the last `list` could not read. Its caller cannot know whether it needs them.
+        self._unread: set[str] = set()
 
     async def apply_keys(self, needed: SnapshotRef | None) -> None:
         """Raise `StorageMismatch` if a snapshot's key is missing. Rewrite all that have a previous key."""
@@ -172,7 +174,9 @@ class SnapshotArchive:
             try:
                 with suppress(InvalidSnapshot):
                     refs.append(await self._scan(name, None))
+                self._unread.discard(name)
             except SnapshotUnavailable as error:
+                self._unread.add(name)
                 on_unreadable(error)
         return sorted(refs, key=lambda ref: ref.last_included.index)
 
@@ -187,7 +191,7 @@ class SnapshotArchive:
         """Delete this log's other snapshots and its partial files. Never call it during a write.
 
         With ``clusters``, snapshots of any other cluster are kept, with a warning: another log may need
-        them.
+        them. So are those that `list` could not read.
         """
         kept = {ref.name for ref in refs}
         self._endings = {name: end for name, end in self._endings.items() if name in kept}
@@ -206,6 +210,8 @@ class SnapshotArchive:
             log.warning(message, self.store.url, name, problem)
 
     async def _may_delete(self, name: str, clusters: Container[bytes]) -> bool:
+        if name in self._unread:
+            return False
         try:
             header = await self._read_header(name)
         except InvalidSnapshot:

@@ -8,8 +8,12 @@ The state may be the last copy of acknowledged commands. It is saved twice:
 Nothing is written to the log's store. After a write, the server that still has the lost entries would
 count as rolled back, and bringing that one back is the better remedy. So no log records the snapshot, and
 `Inventory` keeps it if the node restarts.
+
+A member that ends while its server does not answer cannot know whether a failover will lose entries. It saves
+only the snapshot, which `Inventory` deletes if the log turns out to hold them.
 """
 
+import logging
 from contextlib import aclosing, closing, nullcontext
 from pathlib import Path
 from typing import Any
@@ -35,10 +39,16 @@ from mosaik.storage.backup.format import (
 from mosaik.storage.data_dir.unrestored import known_groups
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
+_logger = logging.getLogger("mosaik.groups")
+
+
+def _has_state(applier: Applier) -> bool:
+    return not applier.is_suspended and bool(applier.metadata(b"").first_command)
+
 
 def needs_rescue(cause: BaseException | None, applier: Applier, log: GroupLog[Any]) -> bool:
     """Return True if the machine has a whole state, which the log may lack."""
-    if applier.is_suspended or not applier.metadata(b"").first_command:
+    if not _has_state(applier):
         return False
     if cause is None:  # The node was stopped while it waited for a member that has the entries.
         return log.suspect is not None and log.last_id.index < applier.applied
@@ -81,6 +91,21 @@ async def rescue_state(
     except Exception as error:  # noqa: BLE001 - as above
         return f"{saved}. No backup was made of it: {error}"
     return f"{saved}. If no store is usable, `mosaik log restore --new-cluster` takes {path}"
+
+
+async def save_as_precaution(
+    name: str, applier: Applier, log: GroupLog[Any], archive: SnapshotArchive | None
+) -> None:
+    """Save the state of a stopped applier as a snapshot, if the group takes any, and log the outcome."""
+    if archive is None or not (applier.machine.supports_snapshots and _has_state(applier)):
+        return
+    state = f"{name}: the store is unavailable, and the state up to index {applier.applied}"
+    try:
+        await _write_snapshot(applier, log, archive)
+    except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+        _logger.warning("%s was NOT saved: %s", state, error)
+    else:
+        _logger.info("%s was saved in %s", state, archive.store.url)
 
 
 async def _write_snapshot(

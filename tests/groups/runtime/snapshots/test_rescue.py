@@ -13,7 +13,13 @@ from mosaik.admin.force_new import outside, plan
 from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan
 from mosaik.cli import main
-from mosaik.errors import ConfigError, GroupTerminated, SnapshotUnavailable, StorageMismatch
+from mosaik.errors import (
+    ConfigError,
+    GroupTerminated,
+    SnapshotUnavailable,
+    StorageMismatch,
+    StorageUnavailable,
+)
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.snapshots.inventory import Inventory
 from mosaik.groups.runtime.snapshots.rescue import needs_rescue
@@ -25,6 +31,7 @@ from tests.groups.runtime.log.test_rolled_back import (
     Cluster,
     Image,
     Member,
+    Server,
     assert_lost,
     count_to,
     images,
@@ -105,6 +112,64 @@ async def test_member_that_is_stopped_while_it_waits_saves_its_state(cluster: Cl
     cluster.hub.isolate(member.node.peer)
     await member.roll_back(old)
     assert await recover(await plan_for([member]), [member]) == [5]
+
+
+async def close_during_outage(member: Member, *, is_noticed: bool = True) -> None:
+    def fail(_: Server) -> None:
+        raise StorageUnavailable("the server is down")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Server, "image", fail)
+        if is_noticed:
+            await until(lambda: member.group._running.store_error)
+        await member.group.close()
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+async def test_member_that_is_stopped_during_an_outage_saves_its_state(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_noticed: bool
+) -> None:
+    if not is_noticed:
+        monkeypatch.setattr(lifecycle, "_OWNERSHIP_CHECK_INTERVAL", 1000.0)
+    [member] = members = await cluster.form(1, has_data_dir=True)
+    old = member.server.image()
+    await count_to(5, members)
+    await close_during_outage(member, is_noticed=is_noticed)
+    member.server.fail_over(old)
+    assert await recover(await plan_for(members), members) == [5]
+
+
+async def test_intact_log_leaves_no_saved_state_behind(cluster: Cluster) -> None:
+    def saved() -> list[str]:
+        suffixes = (each.suffix for each in directory(member).rglob("*"))
+        return [each for each in suffixes if each in (".snap", ".backup")]
+
+    [member] = members = await cluster.form(1, has_data_dir=True)
+    await close_during_outage(member)
+    assert saved() == [".snap"]
+    member.join()
+    await count_to(2, members)
+    await until(lambda: not saved())
+    await member.group.close()
+    assert not saved()
+
+
+async def test_saved_state_outlasts_a_failed_read_at_a_restart(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(*_: object) -> None:
+        raise SnapshotUnavailable("the server is busy")
+
+    member, *_ = members = await lose_entries(cluster, 3)
+    await member.group.close()
+    with monkeypatch.context() as patch:
+        patch.setattr(SnapshotArchive, "_scan", fail)
+        member.join()
+        await until(lambda: member.group._running.opened)
+        snapshots = member.group._running.snapshots
+        await snapshots.wait_for_scan()
+        await snapshots.require_inventory().delete_unused(0)
+    assert (await plan_for(members)).surviving_stores[0].saved_index
 
 
 async def test_plan_names_the_lost_indexes_if_no_state_was_saved(cluster: Cluster) -> None:
