@@ -13,7 +13,7 @@ run without its data directory, and then the marks are obsolete. The store's
   equals the ``open_epoch``, because the node may have crashed after a write and before recording
   it.
 - If it is otherwise greater, another process has written, and the watermark is recreated without
-  marks.
+  marks. But if that was a tool which replaced some logs, the others keep theirs.
 - If it is less, the store was rolled back.
 
 Epochs without a write do not matter, because the store did not change in them.
@@ -200,6 +200,12 @@ def _compare(engine: Engine, remote: HasEpoch, url: str, path: Path) -> None:
                     return
                 if remote.last_write_epoch < header.write_epoch or is_incomplete:
                     raise _refuse_rollback(engine, watermark, path, url)
+                unreplaced = {*_unreplaced_logs(engine, header.store, url)}
+                if store is not None and {*engine.logs()} - {STORE_KEY} - unreplaced:
+                    # The rollback for which one group was recovered may have hit the others too.
+                    for group in {*watermark.logs} - unreplaced:
+                        watermark.remove(group)
+                    return
         # Windows neither deletes nor renames the file while it is open.
         if store in {None, header.store}:
             path.unlink()

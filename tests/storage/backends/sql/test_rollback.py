@@ -318,6 +318,24 @@ def test_old_primary_is_refused_after_writes_to_its_replacement(node: Node) -> N
         node.last()
 
 
+def test_replacing_one_log_does_not_hide_the_loss_of_another(node: Node) -> None:
+    replaced, other = groups = [identity(name, peer=PEER) for name in ("one", "two")]
+    with closing(node.open()) as store:
+        logs = [store.log(each) for each in groups]
+        node.back_up()
+        for log in logs:
+            log.append(entries(3))
+    node.restore()
+    with open_offline(node.url, data_dir=None) as offline:
+        reset_log(offline.shared, replaced.group)
+    for _ in range(2):
+        with closing(node.open()) as store:
+            log = store.log(replaced)
+            log.append(entries(1, log.last_id))
+            with pytest.raises(CorruptEntry, match=r"acknowledged|lacks the last vote"):
+                store.log(other)
+
+
 def test_restored_store_is_accepted_once_all_its_logs_are_reset(node: Node) -> None:
     """The tool has no access to the watermark, which is kept in case the old store comes back."""
     groups = [identity(name, peer=PEER) for name in ("one", "two")]
