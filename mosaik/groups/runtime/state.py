@@ -82,7 +82,7 @@ class GroupState:
         self.draining: Watch[bool] = Watch(value=False)
         self.fenced: Watch[int] = Watch(0)
         self.configuration: Watch[Configuration] = Watch(Configuration())
-        #: The other members whose logs are in the same database.
+        #: The other members whose logs are on the same database server.
         self.server_peers: tuple[bytes, ...] = ()
         self.commit_history = CommitHistory()
         self.last_view: View | None = None

@@ -81,7 +81,7 @@ class LogReport(msgspec.Struct, frozen=True, kw_only=True):
             and may have been acknowledged.
         unserved: The ids, in hex, of up to 100 other groups that have commands in this store and do
             not run on this node.
-        shared_with: The ids, in hex, of the other members whose logs are in the same database. They
+        shared_with: The ids, in hex, of the other members whose logs are on the same server. They
             fail together with this one.
     """
 

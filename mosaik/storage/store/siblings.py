@@ -1,6 +1,6 @@
 """The logs that other nodes keep in the same database. They are read without opening their stores."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol, runtime_checkable
 
@@ -17,13 +17,17 @@ _BOOTSTRAP_ENTRIES: Final = 2
 
 @runtime_checkable
 class HasSiblings(Protocol):
-    """The extra member of an `Engine` whose database also holds the stores of other nodes."""
+    """The extra members of an `Engine` whose database also holds the stores of other nodes."""
 
     def siblings(self, suffix: bytes) -> Iterator[tuple[str, Engine, bytes]]:
         """Yield the URL, an engine and the key of each other store's log whose key ends in ``suffix``.
 
         The engines are only for reading, and must not be closed.
         """
+        ...
+
+    def meet(self, own: bytes, others: Iterable[bytes]) -> set[bytes]:
+        """Show the node ``own`` on the server until this engine closes, and return those that do so too."""
         ...
 
 

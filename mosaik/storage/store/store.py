@@ -354,6 +354,14 @@ class EngineStore:
             self._require_usable()
             return sibling_peers(self.remote, bytes(group))
 
+    def meet_on_server(self, peers: set[bytes]) -> set[bytes]:
+        """Return those nodes that have a store open on the same server, and let them find this one."""
+        if not isinstance(self.remote, HasSiblings):
+            return set()
+        with self._lock, self.translate_errors():
+            self._require_usable()
+            return self.remote.meet(self.record.peer, peers)
+
     def record_data_dir(self, data_dir: Path) -> None:
         """Record where the node's other files are, so that a recovery needs only the store's URL."""
         with self._lock, suppress(StorageFull):  # The node must start, to prune its log.

@@ -83,7 +83,7 @@ class Dialect(Protocol):
         ...
 
     def lock_holder(self, connection: Connection, name: str) -> LockHolder:
-        """Return the session that holds the named lock."""
+        """Return the session that holds the named lock, in any database of the server."""
         ...
 
     def upsert(self, table: Table) -> Executable:

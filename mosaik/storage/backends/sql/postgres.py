@@ -215,8 +215,7 @@ class PostgresDialect:
                 "SELECT a.pid, a.application_name, a.client_addr, "
                 "extract(epoch FROM now() - a.state_change) FROM pg_locks l "
                 "JOIN pg_stat_activity a ON a.pid = l.pid WHERE l.locktype = 'advisory' AND l.granted "
-                "AND l.classid = :high AND l.objid = :low AND l.database = "
-                "(SELECT oid FROM pg_database WHERE datname = current_database())"
+                "AND l.classid = :high AND l.objid = :low"
             ),
             {"high": number >> 32, "low": number & 0xFFFFFFFF},
         ).first()

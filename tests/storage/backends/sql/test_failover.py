@@ -68,18 +68,21 @@ async def test_group_ends_when_its_server_loses_an_applied_entry(
 
 
 @pytest.mark.slow
-async def test_members_in_one_database_warn_once_and_report_it(
-    subject: ServerUnderTest, tmp_path: Path, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("is_apart", [False, True])
+async def test_members_on_one_server_warn_once_and_report_it(
+    subject: ServerUnderTest, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_apart: bool
 ) -> None:
     key, config = GroupKey.generate(), fast(bootstrap_expect=3, election_timeout=1.0)
     async with AsyncExitStack() as stack:
+        other = stack.enter_context(closing(ServerUnderTest(subject.kind, subject.origin)))
+        places = {"a": subject, "b": other if is_apart else subject}
         groups: list[CounterGroup] = []
         addresses: list[str] = []
         for name in "abc":
             network = Network("test", data_dir=tmp_path / name, bootstrap=addresses[:1])
             await stack.enter_async_context(network)
             addresses += network.addresses
-            url = "sqlite" if name == "c" else subject.url(tmp_path / name)
+            url = "sqlite" if name == "c" else places[name].url(tmp_path / name)
             stage = network.groups().with_key(key).with_consensus_config(config)
             groups.append(stage.with_state_machine(Counter()).with_log_storage(url).join())
         await until(lambda: all(each._running.state.server_peers for each in groups[:2]), 60)
