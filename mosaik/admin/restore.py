@@ -322,6 +322,12 @@ def restore_store(
         redacted = store.describe().url
         require_new_target(store, [header.identity for header in contents.logs])
         others = [each.group for each in store.logs() if each.group not in paths]
+        if others and data_dir is None and store.shared.is_remote:
+            # A write without the watermark voids its marks, and so would hide a rollback of those logs.
+            raise ConfigError(
+                f"{redacted} holds other groups; pass the node's --data-dir to add to it, or restore "
+                "all backups into a new store with one command"
+            )
         remedy = "Remove it"
         if others:
             remedy = f"Run `mosaik log reset --group ID` for {', '.join(map(short, groups))}"

@@ -7,11 +7,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from mosaik import GroupKey, Network
+from mosaik.cli import main
 from mosaik.cli.output import format_problems
-from mosaik.errors import ClusterLost, GroupTerminated, StorageLocked
+from mosaik.errors import ClusterLost, CorruptEntry, GroupTerminated, StorageLocked
 from mosaik.machines import Counter
+from mosaik.storage import open_storage
 from mosaik.testing.storage.backend import PEER
 from tests.groups.fakes import fast
 from tests.groups.test_group import CounterGroup
@@ -90,3 +93,23 @@ async def test_members_on_one_server_warn_once_and_report_it(
     assert [each.log and each.log.shared_with for each in (a, b, c)] == [(b.peer,), (a.peer,), ()]
     assert "share one database server" in " ".join(format_problems(a))
     assert caplog.text.count("share one database server") == 2
+
+
+@pytest.mark.slow
+def test_restore_into_a_rolled_back_store_does_not_hide_its_loss(
+    subject: ServerUnderTest, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node, source, backup = (
+        Node(subject, tmp_path),
+        subject.url(tmp_path / "b"),
+        f"{tmp_path}/b.backup",
+    )
+    with closing(open_storage(source, peer=PEER)) as store:
+        store.log(replace(identity("other", peer=PEER), key=b"o" * 32))
+    assert main(["log", "backup", source, backup]) == 0
+    node.append()
+    node.lose_entries(1)
+    main(["log", "restore", backup, node.url])
+    with pytest.raises(CorruptEntry, match="were acknowledged"):
+        node.last()
+    assert "pass the node's --data-dir" in capsys.readouterr().err
