@@ -4,7 +4,8 @@ import asyncio
 from typing import Any, Final
 
 from bench.tasks.starts import report_start
-from mosaik import Machine, Task, TaskRun, command, task
+from mosaik import Machine, TaskRun, command, task
+from mosaik.machines import Task
 
 
 @task
