@@ -72,16 +72,17 @@ class Table(MutableMapping[K, V]):
         if limit is not None and limit < 0:
             raise ValueError(f"limit must be 0 or more, not {limit}")
         cursor: Any = after
-        after = tuple(cursor) if type(after) is list else after  # JSON has no tuples.
+        if type(after) is list:  # JSON has no tuples.
+            cursor = tuple(cursor)
         low = b"" if start is None else self._bound("start", start)
         high = AFTER if stop is None else self._bound("stop", stop)
         if prefix is not None:
             first, end = _span(prefix, self._bound("prefix", prefix))
             low, high = max(low, first), min(high, end)
         if after is not None and reverse:
-            high = min(high, self._bound("after", after))
+            high = min(high, self._bound("after", cursor))
         elif after is not None:
-            low = max(low, self._bound("after", after) + END)
+            low = max(low, self._bound("after", cursor) + END)
         return islice(self._between(low, high, reverse), limit)
 
     def _bound(self, name: str, key: object) -> bytes:

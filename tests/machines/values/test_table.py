@@ -90,7 +90,7 @@ def test_mistaken_key_or_bound_raises_with_a_remedy() -> None:
             table[Decimal(text)] = 0
     for bound in datetime.min, date.min:
         with pytest.raises(TypeError, match="where the keys have an aware datetime"):
-            Table({("ann", datetime.now(UTC)): 0}).range(start=("ann", bound))
+            Table[Any, int]({("ann", datetime.now(UTC)): 0}).range(start=("ann", bound))
 
 
 def test_decimal_is_sorted_exactly_among_the_other_numbers() -> None:
@@ -105,7 +105,11 @@ def test_decimal_is_sorted_exactly_among_the_other_numbers() -> None:
         "." + "0" * 400 + "1",
     )
     texts = [*map("".join, product("+-", ("0", "1", str(2**53 + 1), "9" * 400), tails))]
-    numbers = [*map(Decimal, texts), *(float(it) for it in texts if "9" * 400 not in it), 2**53 + 1]
+    numbers: list[Any] = [
+        *map(Decimal, texts),
+        *(float(it) for it in texts if "9" * 400 not in it),
+        2**53 + 1,
+    ]
     keys = [*product(numbers, ("", "z"))]
     table = Table((key, 0) for key in keys)
     expected = sorted({(Fraction(number), text) for number, text in keys})
@@ -141,4 +145,4 @@ def test_key_keeps_the_bytes_under_which_stored_rows_are_found() -> None:
 
 def test_range_continues_after_a_cursor_that_json_has_made_a_list() -> None:
     cursor: Any = ["a", 1]
-    assert list(Table({("a", 1): 1, ("a", 2): 2}).range(after=cursor)) == [(("a", 2), 2)]
+    assert list(Table[Any, int]({("a", 1): 1, ("a", 2): 2}).range(after=cursor)) == [(("a", 2), 2)]
