@@ -110,6 +110,7 @@ nav:
           - how-to/upgrade-from-0.9.md
       - Monitor:
           - how-to/monitor.md
+          - how-to/trace-requests.md
           - how-to/use-the-dashboard.md
       - Keep the data:
           - how-to/manage-snapshots.md

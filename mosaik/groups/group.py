@@ -7,10 +7,12 @@ import os
 import warnings
 from collections.abc import Sequence
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
 
 from mosaik._util.loops import require_loop
+from mosaik._util.spans import has_span
 from mosaik._util.validation import Seconds, seconds
 from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
 from mosaik.groups.bonds.interface import Bonds
@@ -33,6 +35,7 @@ from mosaik.groups.runtime.tasks import (
 )
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
+from mosaik.groups.tracing import trace_call
 from mosaik.groups.when import When
 from mosaik.machines.protocol.calls import Returning
 from mosaik.machines.protocol.events import EventPage, EventRequest, Follower
@@ -209,6 +212,9 @@ class Group(Generic[C, Q, R]):
         """
         self._require_writable()
         limit = None if timeout is None else seconds("timeout", timeout)
+        if has_span():
+            submit = partial(self._requests.execute_in_session, command, idempotency_key, limit, "")
+            return trace_call("execute", self._running.machine, [command], submit)
         return self._requests.execute_in_session(command, idempotency_key, limit)
 
     @overload
@@ -284,7 +290,12 @@ class Group(Generic[C, Q, R]):
         commands = list(commands)
         if not commands:
             raise ConfigError("the batch is empty; pass at least one command")
-        return self._requests.submit_whole(commands, timeout, many=many, feed=feed)
+        submit = partial(self._requests.submit_whole, commands, timeout, many=many, feed=feed)
+        if has_span():
+            return trace_call(
+                "feed" if feed else "execute", self._running.machine, commands, submit
+            )
+        return submit()
 
     def _require_writable(self) -> None:
         self._require_open()
@@ -362,6 +373,11 @@ class Group(Generic[C, Q, R]):
                 f"unknown consistency {consistency!r}; use Consistency.STRONG or Consistency.WEAK"
             ) from error
         self._require_open()
+        if has_span():
+            submit = partial(
+                self._requests.query, query, is_strong=is_strong, with_index=with_index
+            )
+            return trace_call("query", self._running.machine, [query], lambda _: submit())
         return self._requests.query(query, is_strong=is_strong, with_index=with_index)
 
     async def read_events(self, request: EventRequest) -> EventPage:

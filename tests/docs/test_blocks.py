@@ -51,7 +51,11 @@ def empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     ],
     ids=name,
 )
-def test_python_blocks_of_a_page_run_in_order(page: Path, empty_directory: Path) -> None:
+def test_python_blocks_of_a_page_run_in_order(
+    page: Path, empty_directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if page.name == "trace-requests.md":  # A global provider would stay for all later tests.
+        monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
     namespace: dict[str, Any] = {"__name__": "__main__"}
     with asyncio.Runner() as runner:
         for block in blocks(page):

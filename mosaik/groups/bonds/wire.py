@@ -169,6 +169,12 @@ class Forward(_Message, frozen=True, tag=7):
     payloads: Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=512)]
 
 
+class TraceOffers(_Message, frozen=True, tag=70):
+    """The trace contexts for the next `Forward`, from version 6 on; see `mosaik.groups.tracing`."""
+
+    offers: bytes
+
+
 class ForwardAccepted(_Message, frozen=True, tag=8):
     """The reply that the next ``count`` commands of a `Forward` were appended in ``term``, from ``first`` on.
 
@@ -351,6 +357,7 @@ BondMessage = (
     | KeyProofs
     | Raft
     | Forward
+    | TraceOffers
     | ForwardAccepted
     | ForwardRefused
     | RepairRequest

@@ -6,6 +6,8 @@ import logging
 from collections.abc import Callable
 from typing import Final, TypeVar, TypeVarTuple
 
+from mosaik._util.spans import leave_span
+
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
@@ -24,6 +26,7 @@ class Isolation:
 
     def __init__(self) -> None:
         self._variables: Final = contextvars.copy_context()
+        self._variables.run(leave_span)  # A request that joins has not caused all later commands.
         self._decimal: Final = decimal.DefaultContext.copy()
         self._decimal.clear_flags()
 

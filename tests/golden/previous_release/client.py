@@ -18,6 +18,8 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Any, Protocol
 
+from opentelemetry.trace import NonRecordingSpan, SpanContext, use_span
+
 from mosaik import Client, Consistency, GroupKey, Rejected
 from mosaik.coordination import KV, watch
 from mosaik.errors import CommandFailed
@@ -93,7 +95,11 @@ class Payments:
         made_at = datetime(2024, 2, 29, 12, 30, 15, number, zone)
         currency = [*Currency][number % 2]
         payment = Payment(self.name, number, Decimal(f"{number}.50"), currency, made_at)
-        self.receipts.append(await self._submit(client, payment))
+        # The new client sends this context, and a new leader stores it with the timers.
+        with use_span(
+            NonRecordingSpan(SpanContext(number % 3, 1, is_remote=False))
+        ):  # 0 is no span.
+            self.receipts.append(await self._submit(client, payment))
 
     async def _submit(self, client: Client[Any, Any, Any], payment: Payment) -> Receipt:
         """Have a payment declined, failed and accepted. An odd number makes each call idempotent."""

@@ -98,6 +98,8 @@ class Request:
     is_urgent = False
     #: Why the request was rejected, or has an unknown outcome.
     reason = ""
+    #: The trace context of its commands, if they have one.
+    trace = b""
 
     def __init__(
         self,

@@ -28,6 +28,7 @@ from mosaik.groups.results import result_unavailable
 from mosaik.groups.runtime.machine.idempotency import KeysFull
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
 from mosaik.groups.runtime.requests.request import Outcomes, Request
+from mosaik.groups.tracing import TraceTable, numbers_of
 from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.session_header import SessionId, stamp
 
@@ -63,12 +64,14 @@ class OwnSession:
         table: SessionTable,
         enqueue: Callable[[Request], None],
         wake: Callable[[], None],
+        traces: TraceTable,
         caller: str = "",
     ) -> None:
         self._caller, self._stamp = caller, stamp(caller)
         self._table = table
         self._enqueue = enqueue
         self._wake = wake
+        self._traces = traces
         self._clock = asyncio.get_running_loop().time
         self._id: SessionId | None = None
         self._next_sequence = 1
@@ -155,6 +158,9 @@ class OwnSession:
             payloads = [self._id.header(unanswered, sequence, execution.key) + commands[0]]
         else:
             payloads = self._id.wrap(unanswered, sequence, commands)
+        if execution.request.trace:
+            for number in numbers_of(payloads):
+                self._traces.add(number, execution.request.trace)
         return [self._stamp + each for each in payloads] if self._stamp else payloads
 
     def _on_applied(self, sequence: int, index: int, results: Sequence[Any]) -> None:

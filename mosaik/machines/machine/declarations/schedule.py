@@ -51,7 +51,7 @@ _FIRST_RETRY_MS: Final = 1000
 _MAX_RETRY_MS: Final = 5 * 60 * 1000
 _MAX_ERROR_NAME: Final = 100
 _FAILURES: Final = "@timer_failures"
-_TIMERS: Final = "@timers"
+TIMERS: Final = "@timers"
 _TIMER_BYTES: Final = "@timer_bytes"
 
 
@@ -119,7 +119,8 @@ def _size(timer: Timer | None) -> int:
     return 0 if timer is None else _OVERHEAD + len(timer.key.encode()) + len(timer.command)
 
 
-def _place(timer: Timer) -> bytes:
+def place_of(timer: Timer) -> bytes:
+    """Return the place of a timer's row."""
     return timer.due_ms.to_bytes(8) + timer.key.encode()
 
 
@@ -129,19 +130,19 @@ def _timer(place: bytes, key: Any, command: Any) -> Timer:
 
 def timers_in(rows: Rows) -> Iterator[Timer]:
     """Yield the timers in firing order."""
-    if (timers := rows.collections.get(_TIMERS)) is not None:
+    if (timers := rows.collections.get(TIMERS)) is not None:
         for columns in timers.scan():
             yield from map(_timer, *columns)
 
 
 def first_timer(rows: Rows) -> Timer | None:
     """Return the timer that fires next."""
-    return next(timers_in(rows), None) if _TIMERS in rows.collections else None
+    return next(timers_in(rows), None) if TIMERS in rows.collections else None
 
 
 def find_timer(rows: Rows, key: str) -> Timer | None:
     """Return the timer with a key."""
-    timers = rows.collections.get(_TIMERS)
+    timers = rows.collections.get(TIMERS)
     if timers is None or (place := timers.find(key)) is None:
         return None
     row = timers.get(place)
@@ -152,7 +153,7 @@ def find_timer(rows: Rows, key: str) -> Timer | None:
 def failures_of(rows: Rows, timer: Timer) -> TimerFailures:
     """Return the failures of a timer that is set."""
     failures = rows.collections.get(_FAILURES)
-    row: Any = None if failures is None else failures.get(_place(timer))
+    row: Any = None if failures is None else failures.get(place_of(timer))
     return TimerFailures(*row or ())
 
 
@@ -161,7 +162,7 @@ def failed_timers_in(rows: Rows) -> Iterator[Timer]:
     if (failures := rows.collections.get(_FAILURES)) is not None:
         for places, _, _ in failures.scan():
             for place in places:
-                if (row := rows.collections[_TIMERS].get(place)) is not None:
+                if (row := rows.collections[TIMERS].get(place)) is not None:
                     yield _timer(place, *row)
 
 
@@ -174,7 +175,7 @@ def retry_changes(rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int
     if _FAILURES not in rows.heads:
         changes.append((DEFINE, _FAILURES, SORTED, None))
     error = failures.error[:_MAX_ERROR_NAME]
-    changes.append((PUT, _FAILURES, _place(retry), error, failures.attempts))
+    changes.append((PUT, _FAILURES, place_of(retry), error, failures.attempts))
     return changes
 
 
@@ -227,13 +228,13 @@ class TimerChanges:
         changes: list[Change] = []
         for key, timer in self._staged.items():
             if (old := find_timer(self._rows, key)) is not None:
-                changes.append((DELETE, _TIMERS, _place(old)))
+                changes.append((DELETE, TIMERS, place_of(old)))
                 if failures_of(self._rows, old).attempts:
-                    changes.append((DELETE, _FAILURES, _place(old)))
+                    changes.append((DELETE, _FAILURES, place_of(old)))
             if timer is not None:
-                changes.append((PUT, _TIMERS, _place(timer), timer.key, timer.command))
-        if changes and _TIMERS not in self._rows.heads:
-            changes.insert(0, (DEFINE, _TIMERS, INDEXED, None))
+                changes.append((PUT, TIMERS, place_of(timer), timer.key, timer.command))
+        if changes and TIMERS not in self._rows.heads:
+            changes.insert(0, (DEFINE, TIMERS, INDEXED, None))
         if self._bytes != self._rows.value(_TIMER_BYTES, 0):
             changes.append((DEFINE, _TIMER_BYTES, VALUE, self._bytes))
         return changes

@@ -24,8 +24,8 @@ from mosaik.machines.machine.rows.store import (
     Rows,
 )
 
-_STATES: Final = "@tasks"
-_CALLS: Final = "@task_calls"
+STATES: Final = "@tasks"
+CALLS: Final = "@task_calls"
 _INDEX: Final = "@task_index"
 _HELD: Final = "@tasks_held"
 #: What a task counts for besides its cells.
@@ -137,7 +137,7 @@ def _index_rows(task: TaskState | None) -> dict[bytes, int]:
 
 def has_had_tasks(rows: Rows) -> bool:
     """Return True if a task was ever enqueued."""
-    return _STATES in rows.heads
+    return STATES in rows.heads
 
 
 class TaskStore:
@@ -156,12 +156,12 @@ class TaskStore:
 
     @property
     def count(self) -> int:
-        return self._collection(_STATES).count
+        return self._collection(STATES).count
 
     @property
     def size(self) -> int:
         """The bytes that count towards the limit."""
-        cells = self._collection(_STATES).length + self._collection(_CALLS).length
+        cells = self._collection(STATES).length + self._collection(CALLS).length
         return cells + _OVERHEAD * self.count
 
     @property
@@ -170,22 +170,22 @@ class TaskStore:
 
     @property
     def next_place(self) -> int:
-        return int(self._collection(_STATES).end(-1)) + 1 if self.count else 0
+        return int(self._collection(STATES).end(-1)) + 1 if self.count else 0
 
     def find(self, id: str) -> TaskState | None:
-        states = self._collection(_STATES)
+        states = self._collection(STATES)
         if (place := states.find(id)) is None:
             return None
         row: Any = states.get(place)
         return _decode(row[1])
 
     def call_of(self, task: TaskState) -> bytes:
-        row: Any = self._collection(_CALLS).get(task.place)
+        row: Any = self._collection(CALLS).get(task.place)
         return bytes(row[1])
 
     def all(self) -> Iterator[TaskState]:
         """Yield the tasks in the order of enqueueing."""
-        for _, _, states in self._collection(_STATES).scan():
+        for _, _, states in self._collection(STATES).scan():
             yield from map(_decode, states)
 
     # -- the index ----------------------------------------------------------------------------------
@@ -247,22 +247,22 @@ class TaskStore:
 
     def add(self, task: TaskState, call: bytes) -> None:
         if not has_had_tasks(self._rows):
-            for name, kind in (_STATES, INDEXED), (_CALLS, SORTED), (_INDEX, SORTED):
+            for name, kind in (STATES, INDEXED), (CALLS, SORTED), (_INDEX, SORTED):
                 self._change_head((DEFINE, name, kind, None), (DROP, name))
-        self._put(_CALLS, task.place, None, call)
-        self._put(_STATES, task.place, task.id, _encode(task))
+        self._put(CALLS, task.place, None, call)
+        self._put(STATES, task.place, task.id, _encode(task))
         self._reindex(task.id, None, task)
 
     def update(self, task: TaskState, **fields: Any) -> TaskState:
         """Change any fields of a stored task but its id and place, and return the result."""
         new = msgspec.structs.replace(task, **fields)
-        self._put(_STATES, task.place, task.id, _encode(new))
+        self._put(STATES, task.place, task.id, _encode(new))
         self._reindex(task.id, task, new)
         return new
 
     def remove(self, task: TaskState) -> None:
-        self._delete(_CALLS, task.place)
-        self._delete(_STATES, task.place)
+        self._delete(CALLS, task.place)
+        self._delete(STATES, task.place)
         self._reindex(task.id, task, None)
 
     def set_held(self, *, is_held: bool) -> None:

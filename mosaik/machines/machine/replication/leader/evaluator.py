@@ -48,6 +48,7 @@ from mosaik.consensus import Accepted, Position, Refused, View
 from mosaik.errors import ApplyError
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
+from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.migration import Migration
 from mosaik.machines.machine.replication.leader.tip import FailureHandler, Tip
@@ -106,13 +107,16 @@ class Evaluator:
         spawn: Callable[[Callable[[], None]], None],
         on_failed: FailureHandler,
         allows: Callable[[int], bool],
+        traces: TraceTable | None = None,
     ) -> None:
         self._name = type(machine).__name__
         self._runner = runner
         self._applier = applier
         self._spawn = spawn
         slow: dict[Hashable, None] = {}
-        self._new_tip = partial(Tip, machine, runner, applier, slow, on_failed, allows)
+        self._new_tip = partial(
+            Tip, machine, runner, applier, slow, on_failed, allows, traces or TraceTable()
+        )
         #: The cluster and the term in which this node is the leader.
         self._office: tuple[bytes, int] | None = None
         self._queue: deque[_Batch] = deque()

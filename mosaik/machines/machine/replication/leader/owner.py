@@ -58,7 +58,7 @@ class MachineLeader:
         self._worker = TaskWorker(port, runner, applier, propose, self._is_news)
         allows = GroupProtocol(port, applier).allows
         self.evaluator: Final = Evaluator(
-            machine, runner, applier, self._spawn, self._on_failed, allows
+            machine, runner, applier, self._spawn, self._on_failed, allows, port.traces
         )
         self._resigned_term = 0
         self._paused_until = -inf

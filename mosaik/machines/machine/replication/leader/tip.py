@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Hashable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -13,10 +14,12 @@ from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import Executor
 from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
+from mosaik.machines.machine.replication.leader.tracing import is_tracing, run_traced
 from mosaik.machines.protocol.calls import text_of
 from mosaik.machines.protocol.state_machine import ApplyContext
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
@@ -59,6 +62,7 @@ class Tip(Executor):
         slow: dict[Hashable, None],
         on_failed: FailureHandler,
         allows: Callable[[int], bool],
+        traces: TraceTable,
     ) -> None:
         # The new table has no observers, which would acknowledge a command before its commit.
         super().__init__(applier.context_at(0).group, SessionTable(machine))
@@ -71,6 +75,7 @@ class Tip(Executor):
         self._slow = slow
         self._on_failed = on_failed
         self._allows = allows
+        self._traces = traces
         self._draft = runner.fork()
         self._forked_at = applier.applied_bytes
         self.index = applier.applied
@@ -127,11 +132,14 @@ class Tip(Executor):
     ) -> list[Any]:
         results: list[Any] = []
         isolated = self._applier.isolation.run
+        evaluate: Callable[[bytes, ApplyContext, Hashable], Evaluated] = self._run
+        if is_tracing(self._traces, self._draft.rows):
+            evaluate = partial(run_traced, self._run, self._traces, self._draft.rows, _ROOM)
         numbers = (
             (run.session, run.sequence + at) for run in self._runs for at in range(run.count)
         )
         for command, context in zip(commands, self._contexts(entries), strict=True):
-            effects, logged, error = isolated(self._run, command, context, next(numbers, None))
+            effects, logged, error = isolated(evaluate, command, context, next(numbers, None))
             if self._key and effects.status is CommandStatus.FAILED:
                 logged = self._leave_key_unused(effects) or logged
             if self._key and isinstance(error, AdditionNotInForce):

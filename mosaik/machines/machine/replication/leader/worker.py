@@ -27,6 +27,7 @@ from mosaik.groups.runtime.machine.kind import Propose
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.alarm import Alarm
+from mosaik.machines.machine.replication.leader.tracing import start_traced
 from mosaik.machines.machine.tasks.commands import (
     AdoptTasks,
     FailRun,
@@ -167,7 +168,7 @@ class TaskWorker:
         run = _Run(execution, self._later(timeout, lambda: self._on_timeout(run)))
         self._runs[task.id] = run
         execution.stopped.add_done_callback(lambda _: port.guarded(partial(self._on_stopped, run)))
-        port.isolation.run(execution.start)
+        port.isolation.run(start_traced, execution, port.traces, self._runner.rows)
 
     def _later(self, seconds: float, work: Callable[[], None]) -> asyncio.TimerHandle:
         return self._loop.call_later(seconds, self._port.guarded, work)

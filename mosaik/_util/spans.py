@@ -1,0 +1,165 @@
+"""Spans of OpenTelemetry. No other module uses its API, and nothing here lets its exceptions out.
+
+The API is used only if the application has imported it, as it must have to configure an SDK.
+
+A *trace context* names a span in bytes: the trace id (16), the span id (8), the flags (1), and the W3C
+``tracestate`` in ASCII. No bytes stand for no span. This is part of the wire and log formats.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, Literal, TypeVar
+
+from mosaik._util.logging import RateLimitedLog
+from mosaik._version import __version__
+
+if TYPE_CHECKING:
+    from opentelemetry import trace
+    from opentelemetry.context import Context
+
+T = TypeVar("T")
+
+_API: Final = "opentelemetry.trace"
+_IDS_SIZE: Final = 25
+#: The limits that W3C Trace Context asks to support. A longer ``tracestate`` is left out.
+_MAX_STATE: Final = 512
+_MAX_STATE_ITEMS: Final = 32
+MAX_CONTEXT: Final = _IDS_SIZE + _MAX_STATE
+#: The API logs a warning for each invalid item, so a peer's are dropped before it sees them.
+_STATE_ITEM: Final = (
+    r"(?a)(?:^|,)([a-z][-a-z\d_*/]{0,255}|[a-z\d][-a-z\d_*/]{0,240}@[a-z][-a-z\d_*/]{0,13})"
+    r"=([ -+\--<>-~]{1,256})(?<! )(?=,|\Z)"
+)
+
+_limited_log: Final = RateLimitedLog(logging.getLogger("mosaik.groups"), interval=60.0)
+
+
+class _Contained:
+    """Logs and suppresses the exceptions of an SDK, and of its samplers, processors and exporters."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if error is None or isinstance(error, KeyboardInterrupt | SystemExit):
+            return False
+        _limited_log.warning("OpenTelemetry raised, so a span is missing", exc_info=True)
+        return True
+
+
+_contained: Final = _Contained()
+
+
+def has_span() -> bool:
+    """Return True if a span is active. Every command and query pays for this call."""
+    if _API not in sys.modules:
+        return False
+    try:
+        context = sys.modules["opentelemetry.context"].get_current()
+        return bool(context and sys.modules[_API].get_current_span().get_span_context().is_valid)
+    except Exception:  # noqa: BLE001 - the span is the application's, or a thread is still importing the API
+        return False
+
+
+def leave_span() -> None:
+    """Make no span active in the current context variables."""
+    if has_span():
+        with _contained:
+            from opentelemetry import context
+
+            context.attach(context.Context())
+
+
+def is_valid_context(context: bytes) -> bool:
+    """Return True if the bytes are a trace context."""
+    return _IDS_SIZE <= len(context) <= MAX_CONTEXT and any(context[:16]) and any(context[16:24])
+
+
+class Span:
+    """A span that has started under a valid trace context, or by default under the active span.
+
+    Attributes:
+        context: The trace context for its children. In a process that does not trace, it is ``parent``.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        kind: Literal["CLIENT", "SERVER", "PRODUCER", "CONSUMER", "INTERNAL"],
+        attributes: Mapping[str, str | int],
+        parent: bytes = b"",
+    ) -> None:
+        self.context = parent
+        self._span: trace.Span | None = None
+        if _API in sys.modules:
+            with _contained:
+                from opentelemetry.trace import SpanKind, get_tracer_provider
+
+                tracer = _tracer_of(get_tracer_provider())
+                under = _decode(parent) if parent else None
+                span = tracer.start_span(name, under, SpanKind[kind], attributes)
+                self._span = span
+                self.context = _encode(span.get_span_context()) or parent
+
+    def run(self, function: Callable[[], T]) -> T:
+        """Call a function while this span is active."""
+        if self._span is None:
+            return function()
+        from opentelemetry import context, trace
+
+        token = None
+        with _contained:
+            token = context.attach(trace.set_span_in_context(self._span))
+        try:
+            return function()
+        finally:
+            if token is not None:
+                context.detach(token)
+
+    def set(self, attribute: str, value: str | int) -> None:
+        if self._span is not None:
+            with _contained:
+                self._span.set_attribute(attribute, value)
+
+    def end(self, error: BaseException | None = None) -> None:
+        """End the span. It gets only the class of an error, because the text may quote private data."""
+        if self._span is not None:
+            with _contained:
+                from opentelemetry.trace import StatusCode
+
+                if error is not None:
+                    self._span.set_attribute("error.type", type(error).__qualname__)
+                    self._span.set_status(StatusCode.ERROR)
+                self._span.end()
+
+
+@lru_cache(maxsize=1)
+def _tracer_of(provider: trace.TracerProvider) -> trace.Tracer:
+    return provider.get_tracer("mosaik", __version__)
+
+
+def _encode(span: trace.SpanContext) -> bytes:
+    if not span.is_valid:
+        return b""
+    ids = span.trace_id.to_bytes(16) + span.span_id.to_bytes(8) + span.trace_flags.to_bytes(1)
+    state = span.trace_state.to_header().encode()
+    return ids + state if len(state) <= _MAX_STATE else ids
+
+
+def _decode(encoded: bytes) -> Context:
+    from opentelemetry import context, trace
+
+    state = dict(re.findall(_STATE_ITEM, encoded[_IDS_SIZE:].decode("latin-1"))[:_MAX_STATE_ITEMS])
+    span = trace.SpanContext(
+        trace_id=int.from_bytes(encoded[:16]),
+        span_id=int.from_bytes(encoded[16:24]),
+        is_remote=True,
+        trace_flags=trace.TraceFlags(encoded[24]),
+        trace_state=trace.TraceState([*state.items()]),
+    )
+    return trace.set_span_in_context(trace.NonRecordingSpan(span), context.Context())

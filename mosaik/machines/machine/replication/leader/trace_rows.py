@@ -1,0 +1,87 @@
+"""The rows that keep the trace contexts of timers and tasks through a failover.
+
+Theory of operation
+-------------------
+A timer or task of a traced command has a row with the same place and key in a second collection. The leader
+derives the changes of these rows from a command's effects, once the outcome is decided, and adds them if the
+entry has room. So they count towards no limit of the application. They are ordinary changes, which every
+member applies, also one of 0.10. A collection is dropped with its last row.
+
+A row may outlive its owner, for example under a leader of 0.10. It is removed when it has become the first.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from mosaik.machines.machine.declarations.schedule import TIMERS
+from mosaik.machines.machine.rows.store import DEFINE, DELETE, DROP, PUT, SORTED, Change, Rows
+from mosaik.machines.machine.tasks.store import CALLS, STATES
+
+TIMER_TRACES: Final = "@timer_traces"
+TASK_TRACES: Final = "@task_traces"
+#: The limit of each collection. Further timers or tasks are not traced.
+MAX_TRACE_BYTES: Final = 16 << 20
+_OVERHEAD: Final = 64
+#: The most rows that one command adds to a collection, and the most leftovers that it removes.
+_PER_COMMAND: Final = 128
+#: The collection that has the owners' keys, and the one that changes only when an owner comes or goes.
+_OWNERS: Final = {TIMER_TRACES: (TIMERS, TIMERS), TASK_TRACES: (STATES, CALLS)}
+
+
+class Cause(NamedTuple):
+    """A trace context, and the number of timers and tasks that lie between the request and it."""
+
+    context: bytes = b""
+    depth: int = 0
+
+
+def _row(rows: Rows, name: str, place: object) -> tuple[Any, Any]:
+    collection = rows.collections.get(name)
+    row = None if collection is None else collection.get(place)
+    return row or (None, None)
+
+
+def stored_cause(rows: Rows, name: str, place: object) -> Cause:
+    """Return the cause of the timer or task at a place. Its context is empty if it is not traced."""
+    key, value = _row(rows, name, place)
+    if key is None or key != _row(rows, _OWNERS[name][0], place)[0]:
+        return Cause()
+    return Cause(value[1:], value[0])
+
+
+def trace_changes(
+    rows: Rows, name: str, applied: Sequence[Change], cause_of: Callable[[str], Cause]
+) -> list[Change]:
+    """Return the changes of a collection that follow from those of a command, which ``rows`` include.
+
+    ``cause_of`` gets the key of a new timer, or the id of a new task.
+    """
+    owners, watched = _OWNERS[name]
+    places = {it[2]: None for it in applied if it[0] in (PUT, DELETE) and it[1] == watched}
+    if not places:
+        return []
+    traces = rows.collections.get(name)
+    removed = {it: row for it in places if (row := _row(rows, name, it))[0] is not None}
+    # The retry of a failed task moves it. A timer with the same key is a new one.
+    moved = dict(removed.values()) if name == TASK_TRACES else {}
+    size = 0 if traces is None else traces.length + _OVERHEAD * traces.count
+    added: list[Change] = []
+    for place in places:
+        if (key := _row(rows, owners, place)[0]) is None:
+            continue
+        if key in moved:
+            added.append((PUT, name, place, key, moved[key]))
+        elif size < MAX_TRACE_BYTES and len(added) < _PER_COMMAND:
+            context, depth = cause_of(key)
+            if context:
+                added.append((PUT, name, place, key, depth.to_bytes(1) + context))
+    if traces is None:
+        return [(DEFINE, name, SORTED, None), *added] if added else []
+    obsolete = {*removed}
+    for place in next((it[0][:_PER_COMMAND] for it in traces.scan()), ()):
+        if stored_cause(rows, name, place).context:
+            break
+        obsolete.add(place)
+    if len(obsolete) == traces.count and not added:
+        return [(DROP, name)]
+    return [*((DELETE, name, place) for place in sorted(obsolete)), *added]

@@ -1,0 +1,241 @@
+"""The spans of calls, commands, tasks and timers, and what tracing must leave as it is."""
+
+import asyncio
+import subprocess
+import sys
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
+
+from mosaik import CommandFailed, Rejected, blocking
+from mosaik._util.spans import MAX_CONTEXT, Span
+from mosaik.groups import tracing
+from mosaik.groups.tracing import TraceTable, offers_codec
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.replication.leader import tip, trace_rows
+from mosaik.machines.machine.replication.leader.tracing import MAX_DEPTH
+from mosaik.testing import Cluster, ClusterNode
+from tests.groups.fakes import World
+from tests.groups.tracing.shop import EXPORTER, Row, Shop, finished, new_provider, paths, span
+from tests.groups.upgrades.support import Node, Nodes, previous_release
+from tests.waiting import leave_time, until
+
+IDS = bytes(range(1, 25)) + b"\1"
+PLACE = "request > execute place > command place"
+PROCESS = f"{PLACE} > send charge > process charge"
+ORDER = {f"{PLACE} > price", f"{PROCESS} > bank", f"{PROCESS} > command remind > timer tick"}
+
+
+@pytest.fixture(autouse=True)
+def provider(monkeypatch: pytest.MonkeyPatch) -> TracerProvider:
+    """The global provider can be set only once in a process."""
+    EXPORTER.clear()
+    provider = new_provider()
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
+    return provider
+
+
+@pytest.fixture
+def nodes(world: World, tmp_path: Path) -> Nodes:
+    return Nodes(world, tmp_path)
+
+
+def stored(node: Node) -> list[str]:
+    runner = runner_of(node.machine)
+    assert runner is not None
+    return [name for name in runner.rows.heads if "trace" in name]
+
+
+async def spans_of(node: ClusterNode) -> list[Row]:
+    return [*await node.query(Shop.spans(), strong=False)]
+
+
+@pytest.mark.real_time
+async def test_trace_spans_processes_through_kill_of_leader(tmp_path: Path) -> None:
+    machine, consensus = f"{Shop.__module__}:traced_shop", {"election_timeout": 2.0}
+    root = Path(__file__).parents[3]
+    async with Cluster(tmp_path, machine=machine, consensus=consensus, path=[root]) as cluster:
+
+        def request() -> None:
+            client = blocking.Client(
+                cluster.network,
+                bootstrap=cluster.addresses,
+                key=cluster.key,
+                machine=Shop(),
+                timeout=60,
+            )
+            with client, span("request"):
+                client.execute(Shop.place("hangs"))
+                client.query(Shop.spans())
+
+        await cluster.leader()
+        await asyncio.to_thread(request)
+        async with cluster.client(machine=Shop()) as client:
+            untraced = client.execute(Shop.tick())
+            with span("batch"):
+                await asyncio.gather(untraced, client.execute_many([Shop.tick(), Shop.tick()]))
+        leader = await cluster.leader()
+        rows = {*finished(), *await spans_of(leader)}
+        await leader.kill()
+        async with asyncio.timeout(60):
+            while not any(name == "timer tick" for _, _, name in rows):
+                await asyncio.sleep(0.05)
+                for node in {*cluster} - {leader}:
+                    rows.update(await spans_of(node))
+    # On a busy machine, an election may interrupt a further run.
+    others = {"request > query spans", "batch > execute tick > command tick"}
+    assert paths(rows) - {PROCESS} == ORDER | others
+
+
+async def test_trace_of_follower_reaches_next_leader(world: World, nodes: Nodes) -> None:
+    await nodes.form(Shop(), Shop(), Shop())
+    leader, *others = await nodes.by_role()
+    world.hub.isolate(leader.peer)
+    with span("request"):  # One of the two stays a follower.
+        await asyncio.gather(*(each.group.execute(Shop.tick()) for each in others))
+    assert paths(finished()) == {"request > execute tick > command tick"}
+
+
+async def test_follower_offers_no_context_on_bond_of_previous_release(nodes: Nodes) -> None:
+    with previous_release():
+        await nodes.form(Shop(), Shop())
+        _, follower = await nodes.by_role()
+        with span("request"):
+            await follower.group.execute(Shop.tick())
+    assert paths(finished()) == {"request > execute tick"}
+
+
+async def test_timer_keeps_its_trace_through_snapshot_and_restart(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    with span("request"):
+        await node.group.execute(Shop.remind(3))
+    await node.group.snapshot()
+    await node.restart(Shop())
+    await until(lambda: node.machine.ticks)
+    assert paths(finished()) == {"request > execute remind > command remind > timer tick"}
+    assert not stored(node)
+
+
+async def test_failed_task_keeps_its_trace_when_operator_retries(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    with span("request"):
+        await node.group.execute(Shop.place("fails"))
+    while not await node.group.retry_failed_tasks():
+        await leave_time(0.05)
+    await until(lambda: node.machine.ticks)
+    assert paths(finished()) == {*ORDER, PROCESS}
+    assert not stored(node)
+
+
+async def test_calls_of_one_turn_keep_their_own_traces(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    before = node.group.execute(Shop.remind(100))
+    with span("request"):
+        traced = node.group.execute(Shop.tick())
+    await asyncio.gather(before, traced, node.group.execute(Shop.remind(100)))
+    assert paths(finished()) == {"request > execute tick > command tick"}
+
+
+async def test_repeat_in_another_trace_is_the_same_command(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    for name in "first", "second":
+        with span(name):
+            assert (await node.group.execute(Shop.tick(), idempotency_key="k")).result == 1
+    assert paths(finished()) == {"first > execute tick > command tick", "second > execute tick"}
+
+
+async def test_call_without_span_is_not_traced_even_if_join_was(nodes: Nodes) -> None:
+    with span("join"):
+        (node,) = await nodes.form(Shop())
+    await node.group.execute(Shop.place(""))
+    assert not stored(node)
+    await until(lambda: node.machine.ticks)
+    assert paths(finished()) == {"join", "price", "bank"}
+
+
+async def test_bug_is_error_of_span_and_rejection_is_not(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    for error in CommandFailed, Rejected:
+        with span("request"), pytest.raises(error):
+            await node.group.execute(Shop.fail(error is CommandFailed))
+    spans = EXPORTER.get_finished_spans()
+    errors = [(it.attributes or {})["error.type"] for it in spans if not it.status.is_ok]
+    assert errors == ["KeyError", "CommandFailed"]
+    assert not any("private" in it.to_json() for it in spans)
+
+
+async def test_timer_that_sets_itself_leaves_the_trace(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    with span("request"):
+        await node.group.execute(Shop.remind(0, MAX_DEPTH + 1))
+    await until(lambda: node.machine.ticks == MAX_DEPTH + 2)
+    assert [it.count("timer") for it in paths(finished())] == [MAX_DEPTH]
+
+
+@pytest.mark.parametrize("limit", [(tip, "_ROOM", 180), (trace_rows, "MAX_TRACE_BYTES", 0)])
+async def test_command_succeeds_without_room_for_its_context(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str, int]
+) -> None:
+    (node,) = await nodes.form(Shop())
+    monkeypatch.setattr(*limit)
+    with span("request"):
+        await node.group.execute(Shop.remind(100))
+    assert await node.group.timers()
+    assert not stored(node)
+
+
+async def test_row_that_an_older_leader_left_is_removed(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Shop())
+    with span("request"):
+        await node.group.execute(Shop.remind(100))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(tip, "is_tracing", Mock(return_value=False))
+        await node.group.cancel_timer("reminder")
+    assert stored(node)
+    await node.group.execute(Shop.remind(200))
+    assert not stored(node)
+
+
+@pytest.mark.parametrize("hook", ["on_start", "on_end"])
+async def test_processor_that_raises_fails_nothing(
+    nodes: Nodes, provider: TracerProvider, hook: str
+) -> None:
+    def fail(_: object, span: ReadableSpan, **__: object) -> None:
+        if span.name not in ("request", "price", "bank", "execute place"):
+            raise RuntimeError("broken")
+
+    provider.add_span_processor(type("Broken", (SpanProcessor,), {hook: fail})())
+    (node,) = await nodes.form(Shop())
+    with span("request"):
+        assert (await node.group.execute(Shop.tick())).result == 1
+        await node.group.execute(Shop.place(""))
+    await until(lambda: node.machine.ticks == 2)
+
+
+def test_table_ignores_invalid_offers_and_keeps_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = TraceTable()
+    table.receive(b"\xc1")
+    for context in IDS[:-1], bytes(25), IDS.ljust(MAX_CONTEXT + 1):
+        table.receive(offers_codec.encode([((1, 1), context)]))
+    assert not table.contexts
+    monkeypatch.setattr(tracing, "MAX_CONTEXTS", 2)
+    table.receive(offers_codec.encode([((1, each), IDS) for each in range(3)]))
+    assert [*table.contexts] == [(1, 1), (1, 2)]
+
+
+def test_span_drops_invalid_tracestate_silently(caplog: pytest.LogCaptureFixture) -> None:
+    child = Span("child", "SERVER", {}, IDS + b"a=1,\xff=2,B=3,c=4 ,a=1,ot=th:8")
+    assert child.context[25:] == b"a=1,ot=th:8"
+    assert not caplog.records
+
+
+def test_process_without_the_api_passes_context_on() -> None:
+    code = f"""
+import sys, mosaik.groups.group, mosaik._util.spans as spans
+assert not spans.has_span() and spans.Span("", "SERVER", {{}}, {IDS!r}).context == {IDS!r}
+assert "opentelemetry" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
