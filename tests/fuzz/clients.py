@@ -27,6 +27,7 @@ __all__ = ["TARGETS"]
 CODECS: Final[tuple[Codec[Any], ...]] = (
     wire.hello_codec,
     wire.answer_codec,
+    wire.requests_codec,
     wire.traced_requests_codec,
     wire.replies_codec,
     wire.event_page_codec,

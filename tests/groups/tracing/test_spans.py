@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 from opentelemetry import trace
-from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace import Span as SdkSpan
 
 from mosaik import CommandFailed, Rejected, blocking
 from mosaik._util.spans import MAX_CONTEXT, Span
@@ -199,15 +200,18 @@ async def test_row_that_an_older_leader_left_is_removed(nodes: Nodes) -> None:
     assert not stored(node)
 
 
-@pytest.mark.parametrize("hook", ["on_start", "on_end"])
-async def test_processor_that_raises_fails_nothing(
-    nodes: Nodes, provider: TracerProvider, hook: str
+@pytest.mark.parametrize("hook", ["start", "end"])
+async def test_sdk_that_raises_fails_nothing(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, hook: str
 ) -> None:
-    def fail(_: object, span: ReadableSpan, **__: object) -> None:
+    original = getattr(SdkSpan, hook)
+
+    def fail(span: ReadableSpan, **options: object) -> None:
         if span.name not in ("request", "price", "bank", "execute place"):
             raise RuntimeError("broken")
+        original(span, **options)
 
-    provider.add_span_processor(type("Broken", (SpanProcessor,), {hook: fail})())
+    monkeypatch.setattr(SdkSpan, hook, fail)
     (node,) = await nodes.form(Shop())
     with span("request"):
         assert (await node.group.execute(Shop.tick())).result == 1
