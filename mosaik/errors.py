@@ -54,7 +54,8 @@ MosaikError
 ```
 
 A class exists only where a caller handles it differently. Messages state the condition, where it
-occurred, and the remedy.
+occurred, and the remedy. If the application's code has raised on a member, the error's `__cause__` is a
+`RemoteTraceback`.
 """
 
 from __future__ import annotations
@@ -99,6 +100,7 @@ __all__ = [
     "ProtocolViolation",
     "QueryOffline",
     "Rejected",
+    "RemoteTraceback",
     "DuplicateKey",
     "ResultUnavailable",
     "SnapshotUnavailable",
@@ -532,7 +534,11 @@ class DuplicateKey(Rejected):
 
 
 class IdempotencyConflict(Rejected):
-    """The idempotency key was used for a different command. This command was not applied."""
+    """The idempotency key was used for a different command. This command was not applied.
+
+    Usually a retry has built an argument anew. The message names the command's fields that have a
+    default factory, such as `uuid4`.
+    """
 
 
 class PermissionDenied(Rejected):
@@ -549,13 +555,40 @@ class PermissionDenied(Rejected):
         self.reason = reason
 
 
+class RemoteTraceback(Exception):
+    """Where a command or query has raised. It is never raised, but is the `__cause__` of the caller's error.
+
+    Attributes:
+        node: The short id of the member that ran the code, and its name if it has one.
+        index: The log index of the command, or of the state that the query read. None if there is none.
+        frames: The traceback as text, in at most 4 KiB, without local variables and mosaik's own frames.
+            It is empty for a caller with a `Credential`.
+    """
+
+    def __init__(self, node: str, index: int | None, frames: str) -> None:
+        super().__init__(node, index, frames)
+        self.node = node
+        self.index = index
+        self.frames = frames
+
+    def __str__(self) -> str:
+        position = "" if self.index is None else f", at log index {self.index}"
+        return f"on node {self.node}{position}\n{self.frames}".rstrip()
+
+
 class CommandFailed(MosaikError):
     """A command of a `Machine` raised an unexpected exception or exceeded a limit. It had no effect.
 
     It is not a `Rejected`, because the machine has decided nothing: the command may succeed when it is
     sent again, also with the same idempotency key. The message has the exception's type and text, and
-    the leader logs its traceback. The group continues.
+    `__cause__` is a `RemoteTraceback`. The leader logs the traceback too. The group continues.
     """
+
+    def __setstate__(self, state: dict[str, Any] | None, /) -> None:
+        # Only arguments and attributes are encoded, so a copy gets its cause from those.
+        vars(self).update(state or {})
+        if state and state.keys() >= {"_node", "_index", "_frames"}:
+            self.__cause__ = RemoteTraceback(state["_node"], state["_index"], state["_frames"])
 
 
 class TimeLimitExceeded(CommandFailed):

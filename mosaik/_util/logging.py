@@ -1,8 +1,29 @@
-"""Rate-limited logging for events that an unauthenticated peer can cause."""
+"""Rate-limited logging for events that a peer or a caller can cause at will."""
 
 import logging
 import time
+from collections.abc import Callable
+from math import inf
 from typing import Final
+
+
+class RecentFailures:
+    """The kinds of failure that were logged lately. A traceback costs as much as dozens of commands."""
+
+    def __init__(self, clock: Callable[[], float], interval: float = 1.0) -> None:
+        self._clock = clock
+        self._interval = interval
+        self._reported: set[object] = set()
+        self._interval_end = -inf
+
+    def is_news(self, kind: object) -> bool:
+        """Return True for the first failure of its kind in the current interval."""
+        if (now := self._clock()) >= self._interval_end:
+            self._interval_end = now + self._interval
+            self._reported.clear()
+        is_news = kind not in self._reported
+        self._reported.add(kind)
+        return is_news
 
 
 class RateLimitedLog:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 import click
 import msgspec
 
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, RemoteTraceback
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -114,14 +114,22 @@ def format_fields(fields: Iterable[tuple[str, object]], *, indent: int = 2) -> l
 
 
 def format_error(error: BaseException) -> str:
-    """Format an error on one line, followed by the causes that its message does not include."""
+    """Format an error on one line, followed by the causes that its message does not include.
+
+    A `RemoteTraceback` follows on its own lines.
+    """
     text = str(error) or type(error).__name__
     cause = error.__cause__
-    while cause is not None:
+    while cause is not None and not isinstance(cause, RemoteTraceback):
         if not _is_described(cause, text):
             text += f" ({cause})"
         cause = cause.__cause__
-    return " ".join(text.split())
+    return "\n".join([" ".join(text.split()), *(format_remote(cause) if cause else ())])
+
+
+def format_remote(traceback: RemoteTraceback) -> list[str]:
+    """Return the indented lines of a traceback, which are safe for a terminal."""
+    return [f"    {printable(line)}".rstrip() for line in str(traceback).split("\n")]
 
 
 def _is_described(cause: BaseException, text: str) -> bool:

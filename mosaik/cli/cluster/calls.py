@@ -81,7 +81,7 @@ async def execute(
         # Its text alone, such as "KeyError: 1", would read like a crash of this tool.
         raise CommandFailed(
             f"{name} failed on the leader, whose log has the details, and had no effect: {error}"
-        ) from None
+        ) from error.__cause__
     click.echo(format_value(applied.result, indent=None if as_json else 2))
 
 

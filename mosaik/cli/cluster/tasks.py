@@ -8,8 +8,9 @@ import click
 from mosaik.cli.cluster.connection import Exit, with_operator
 from mosaik.cli.cluster.timers import format_due, limit_option
 from mosaik.cli.options import json_option
-from mosaik.cli.output import format_table, print_result, printable
+from mosaik.cli.output import format_remote, format_table, print_result, printable
 from mosaik.client.operator import Operator
+from mosaik.errors import RemoteTraceback
 from mosaik.groups.runtime.machine.task_reports import TaskReport
 
 _HEADER: Final = ("ID", "TASK", "STATE", "DUE", "RUNS", "FAILURES", "LOST", "KEY", "QUEUE")
@@ -36,7 +37,7 @@ def task() -> None:
 @limit_option
 @json_option
 async def list_tasks(operator: Operator, failed: bool, limit: int, as_json: bool) -> None:
-    """List the pending and failed tasks, the oldest first, each with its last error.
+    """List the pending and failed tasks, the oldest first, each with its last error and its traceback.
 
     A task is scheduled until it is DUE, and then ready until a slot is free. It is blocked behind another of
     its queue, held after a restore or in safe mode, and unknown if the member's code lacks it. For one that
@@ -110,10 +111,18 @@ def _report(verb: str, count: int, id: str | None, noun: str, as_json: bool) -> 
 def _format_tasks(tasks: list[TaskReport], limit: int) -> Iterator[str]:
     header, *lines = format_table([_HEADER, *map(_cells, tasks)])
     yield header
+    shown = set[str]()
     for each, line in zip(tasks, lines, strict=True):
         yield line
         if each.error:
             yield f"  last error: {_shorten(each.error, _ERROR_CHARS)}"
+        if each.error_node:
+            frames = (
+                "(the same traceback as above)" if each.error_frames in shown else each.error_frames
+            )
+            yield from format_remote(RemoteTraceback(each.error_node, each.error_index, frames))
+        if each.error_frames:
+            shown.add(each.error_frames)
     if len(tasks) == limit:
         yield f"(stopped at --limit {limit}; `mosaik status` counts all)"
 

@@ -25,6 +25,7 @@ from typing import Annotated, Final, cast
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from mosaik.errors import (
     AdminDisabled,
@@ -37,10 +38,18 @@ from mosaik.errors import (
     QueryOffline,
 )
 from mosaik.groups.clients.admission import Pass, report_denial
-from mosaik.groups.clients.operations import ForCredentials, GetStatus, Operation, Revoke, perform
+from mosaik.groups.clients.operations import (
+    ForCredentials,
+    GetStatus,
+    ListTasks,
+    Operation,
+    Revoke,
+    perform,
+)
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Member, Refusal
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
@@ -204,6 +213,8 @@ async def _answer(
                 "application's Group handle, or set [clients] allow_admin = true there"
             )
         result = await perform(running, operation, link.remote)
+        if proved.caller is not None and isinstance(operation, ListTasks):
+            result = [replace(it, error_frames="") for it in cast("list[TaskReport]", result)]
         if isasyncgen(result):
             if backups.locked():
                 raise Offline(

@@ -8,6 +8,7 @@ from mosaik import errors
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.groups.encoded_result import EncodedResult
+from mosaik.machines.protocol.calls import text_of
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of, result_codec_of
 from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.machines.values.unknown import mark_literals
@@ -78,10 +79,10 @@ class OutcomeCodec:
     @staticmethod
     def encode_error(error: BaseException) -> bytes:
         """Encode an error. One that mosaik does not define becomes a `GroupError` that names it."""
-        name, message = type(error).__name__, str(error)[:_MAX_MESSAGE]
+        name, message = type(error).__name__, text_of(error, _MAX_MESSAGE)
         if getattr(errors, name, None) is not type(error):
             name, message = GroupError.__name__, f"the query raised {name}: {message}"
-        return _error_codec.encode((name, message.encode(errors="replace").decode()))
+        return _error_codec.encode((name, message))
 
     @staticmethod
     def decode_error(data: bytes) -> MosaikError:

@@ -179,6 +179,7 @@ class RunningGroup:
         #: the error that ends the group.
         self._interrupt: asyncio.Future[StorageError | None] = self._loop.create_future()
         port = self.port = CorePort(node.peer, config, self.state, self._on_fatal)
+        port.node_label = lambda: node.entry().entry.label
         self.bonds, self.activity = port.bonds, port.activity
         self.retired_keys = RetiredKeys(config, node.data_dir, self.activity)
         self.host = MachineHost(port, machine)

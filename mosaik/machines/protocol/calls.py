@@ -73,10 +73,10 @@ def preview(command: object) -> str:
     return f"{brief.repr(command):.200}"
 
 
-def text_of(error: BaseException | None) -> str:
+def text_of(error: BaseException | None, limit: int = 1000) -> str:
     """Return a bounded and encodable ``str`` of an application's exception, even if that raises."""
     try:
-        return str(error)[:1000].encode(errors="replace").decode()
+        return str(error)[:limit].encode(errors="replace").decode()
     except Exception:  # noqa: BLE001 - `__str__` is application code
         return "<str() raised an exception>"
 

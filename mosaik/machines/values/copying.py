@@ -115,7 +115,10 @@ def rebuild(
 ) -> ErrorResult:
     """Create a rejection without its `__init__`, whose parameters need not be the exception's `args`."""
     rejection = cls.__new__(cls, *arguments)
-    vars(rejection).update(attributes)
+    if isinstance(rejection, CommandFailed):
+        CommandFailed.__setstate__(rejection, attributes)
+    else:
+        vars(rejection).update(attributes)
     return rejection
 
 

@@ -123,6 +123,7 @@ async def test_calls_take_typed_arguments_and_print_json(run: Run) -> None:
 async def test_execute_of_a_failing_command_says_that_it_had_no_effect(run: Run) -> None:
     printed = await run("execute", "buy", '{"order": {"count": 1}, "price": "sNaN"}', status=1)
     assert "buy failed on the leader" in printed
+    assert ", in buy\n" in printed
     assert "had no effect: InvalidOperation" in printed
     assert json.loads(await run("query", "history")) == []
 

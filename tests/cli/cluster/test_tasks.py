@@ -38,10 +38,16 @@ async def test_commands_list_retry_and_cancel_tasks(project: Project) -> None:
     async with project.node() as group:
         first, second, _ = [await post(group, "\x1b[2J", "ann") for _ in range(3)]
         await until(lambda: counts(group).failed == 3)
-        _, row, error, more = (await project.run("task list --limit 1"))[1].splitlines()
+        _, row, error, node, *frames, more = (await project.run("task list --limit 1"))[
+            1
+        ].splitlines()
         id, name, state, _, *rest = row.split()
         assert (id, name, state, *rest) == (first, "send", "failed", "1", "1", "0", "-", "ann")
         assert error == r"  last error: ValueError: cannot send \x1b[2J"
+        assert node.startswith("    on node ")
+        assert frames[1].endswith(", in send")
+        assert frames[-1] == r"    ValueError: cannot send \x1b[2J"
+        assert (await project.run("task list"))[1].count("the same traceback") == 2
         assert "--limit 1" in more
         assert json.loads((await project.run("task list --failed --json"))[1])[1]["id"] == second
         status, text = await project.run("status --wait 0")

@@ -123,6 +123,8 @@ class Payments:
         async with asyncio.timeout(TIMEOUT):
             while await client.query(Ledger.unsettled()) > 0:
                 await asyncio.sleep(0.05)
+        (failed,) = await asyncio.gather(client.query(Ledger.receipt(-1)), return_exceptions=True)
+        assert str(failed) == "the query raised KeyError: -1", repr(failed)
         receipts, settled = await client.query(Ledger.contents(), Consistency.WEAK)
         assert_same([each for each in receipts if each.payment.payer == self.name], self.receipts)
         assert_same(sorted(settled), [*range(len(receipts))])

@@ -91,6 +91,10 @@ class Ledger(Machine, name="ledger"):
         self.settled[len(self.settled)] = position
 
     @query
+    def receipt(self, position: int) -> Receipt:
+        return self.receipts[position]
+
+    @query
     def unsettled(self) -> int:
         return len(self.receipts) - len(self.settled)
 

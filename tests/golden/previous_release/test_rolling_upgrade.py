@@ -10,14 +10,24 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from bench.commits import install
 from bench.processes import NotRun
 from bench.report import ROOT
-from mosaik import Client, CommandFailed, ConsensusConfig, GroupKey, IdempotencyConflict, Network
-from mosaik.testing import ProcessEnded, assert_replicas_agree
+from mosaik import (
+    Client,
+    CommandFailed,
+    ConsensusConfig,
+    Credential,
+    GroupKey,
+    IdempotencyConflict,
+    Network,
+)
+from mosaik.client.connection import Connection
+from mosaik.testing import ClusterNode, ProcessEnded, assert_replicas_agree
 from tests.golden.previous_release.client import TIMEOUT, connect
 from tests.golden.previous_release.deployment import Deployment, Release, log_of
 from tests.golden.previous_release.machines import Currency, Ledger, Payment
@@ -104,6 +114,21 @@ async def is_used_up_by_failure(client: Client[Any, Any, Any], key: str) -> bool
     return False
 
 
+async def count_tracebacks(member: ClusterNode, key: GroupKey | Credential) -> int:
+    """Send a failing command twice. Count the errors that have frames."""
+    name = member.settings["network"]["name"]
+    count = 0
+    async with Client(
+        name, bootstrap=[member.address], key=key, machine=Ledger(), timeout=TIMEOUT
+    ) as client:
+        for _ in range(2):
+            with pytest.raises(CommandFailed) as raised:
+                await client.execute(Ledger.fail(PAYMENT), idempotency_key="frames")
+            assert "at log index" in str(raised.value.__cause__)
+            count += ", in fail" in str(raised.value.__cause__)
+    return count
+
+
 async def test_failure_uses_up_its_key_only_while_an_old_member_may_apply_it(
     tmp_path: Path, old: Release, new: Release
 ) -> None:
@@ -128,6 +153,12 @@ async def test_failure_uses_up_its_key_only_while_an_old_member_may_apply_it(
         await deployment.replace(second, new)
         await deployment.lead(first)
         assert await is_used_up_by_failure(client, "mixed")
+
+        # The old member passes a result on unread, and repeats it from its table of keys.
+        group_key = GroupKey.from_file(tmp_path / "group.key")
+        with patch.object(Connection, "is_leader", new=True):  # The client stays with that member.
+            assert await count_tracebacks(third, group_key) == 2
+            assert await count_tracebacks(third, group_key.issue("web", role="write")) == 0
 
         # The old member applies the retry of a timer. As the leader, it drops the timer.
         await client.execute(Ledger.fail_later(PAYMENT))

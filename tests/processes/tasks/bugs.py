@@ -9,6 +9,7 @@ import pytest
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
+from mosaik.machines.protocol.error_site import ErrorSite
 from tests.planting import Change, edits, replaces, returns
 from tests.processes.tasks import machine
 
@@ -26,11 +27,13 @@ def _drop(store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool) -> N
         _interrupt(store, task, now_ms, is_lost=is_lost)
 
 
-def _finish_unless_retried(store: TaskStore, task: TaskState, now_ms: int, error: str = "") -> None:
+def _finish_unless_retried(
+    store: TaskStore, task: TaskState, now_ms: int, error: str = "", site: ErrorSite | None = None
+) -> None:
     if task.runs == 2:
         _interrupt(store, task, now_ms, is_lost=False)
     else:
-        _finish(store, task, now_ms, error)
+        _finish(store, task, now_ms, error, site)
 
 
 def _post_at_once(port: int, id: str) -> None:

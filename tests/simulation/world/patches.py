@@ -23,6 +23,7 @@ from mosaik.groups.clients import lanes
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
 from mosaik.groups.runtime.snapshots import download
+from mosaik.machines.protocol import error_site
 from mosaik.storage import writer
 from mosaik.storage.store.format import watermark
 from mosaik.storage.store.pool import Store
@@ -85,6 +86,10 @@ def patch_system(
     def owner(_: object) -> str:
         return "a simulated process"
 
+    def format_frames(_: BaseException) -> str:
+        """Real frames would make the log depend on the checkout's path and on line numbers."""
+        return "simulated frames"
+
     patches: list[tuple[Any, str, Any]] = [
         (time, "monotonic", monotonic),
         (time, "perf_counter", perf_counter),
@@ -103,6 +108,7 @@ def patch_system(
         (multiplex, "FRAGMENT", FRAGMENT),
         (multiplex, "WINDOW", 2 * FRAGMENT),
         (quiescence, "_IDLE_HEARTBEATS", _IDLE_HEARTBEATS),
+        (error_site, "format_frames", format_frames),
         (lock, "_owner", owner),
         (lifecycle, "Consensus", create_core),
     ]

@@ -59,7 +59,7 @@ class MachineHost:
             port.activity.commands,
             port.isolation,
         )
-        self.gate: Final = VersionGate(machine, self.applier)
+        self.gate: Final = VersionGate(port, machine, self.applier)
         self.leader: Final = self.kind.join(port, self.applier, self._propose, self._query_context)
         self.activation: Final = Activation(port, self.applier, self.gate, self.leader)
         self.watchers: Final = Watchers(machine, self._catch_up)

@@ -17,7 +17,8 @@ from blake3 import blake3
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mosaik.errors import IdempotencyConflict, Rejected
+from mosaik.errors import Rejected
+from mosaik.groups.key_conflict import key_conflict
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.membership import DEFAULT_KEY_LIMITS, KeyLimits
 from mosaik.primitives.session_header import KEY_SIZE, SessionHeader
@@ -116,10 +117,7 @@ class KeyTable:
                 "max_idempotency_keys with `mosaik reconfigure`"
             )
         if record is not None and record.hashes != hashes:
-            return IdempotencyConflict(
-                "not applied: the idempotency key was used for a different command, at index "
-                f"{record.index}. Use a new key for each command"
-            )
+            return key_conflict(record.index)
         return record
 
     def add(self, record: KeyRecord) -> None:

@@ -29,6 +29,10 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
         key: The key that was passed to `Task.using`, or None.
         queue: Likewise, the queue.
         error: The last error as "Class: text", or an empty string. It may contain application data.
+        error_node: The member on which that was raised, or an empty string.
+        error_index: The log index of the command that the task returned, if that has failed. Otherwise None.
+        error_frames: The error's `RemoteTraceback.frames`. They are empty for an operator with a
+            `Credential`, and if the tasks took more than 16 MiB at the time.
     """
 
     id: str
@@ -42,6 +46,9 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
     key: str | None = None
     queue: str | None = None
     error: str = ""
+    error_node: str = ""
+    error_index: int | None = None
+    error_frames: str = ""
 
 
 class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,6 +24,7 @@ from math import inf
 from typing import Any, Final
 
 from mosaik.errors import MosaikError, Offline, OutcomeUnknown
+from mosaik.groups.key_conflict import name_generated_fields
 from mosaik.groups.results import result_unavailable
 from mosaik.groups.runtime.machine.idempotency import KeysFull
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
@@ -201,6 +202,7 @@ class OwnSession:
             elif isinstance(outcome.result, UnavailableResult):
                 request.on_applied(outcome.applied_at, [result_unavailable(outcome.applied_at)])
             else:
+                name_generated_fields(outcome.result, request.commands)
                 request.on_applied(outcome.applied_at, [outcome.result])
         self._prune()
 

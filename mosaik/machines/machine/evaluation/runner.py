@@ -85,6 +85,7 @@ from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.machines.protocol.calls import describe_error, preview, text_of
 from mosaik.machines.protocol.context import ApplyContext
+from mosaik.machines.protocol.error_site import ErrorSite
 from mosaik.machines.protocol.events import EventHistory
 from mosaik.machines.values.copying import copy_value, detach
 from mosaik.machines.values.read_only import read_only_copy
@@ -170,6 +171,8 @@ class Runner:
         self.query_context: Callable[[], ApplyContext] | None = None
         #: True once a group, and not a test's harness, owns the rows.
         self.is_replica = False
+        #: Returns the name by which errors refer to this node.
+        self.node_label: Callable[[], str] = str
         self._query_budget: Callable[[], Budget] = Budget
         self.outside = Outside()
         #: For tests: gets a query and the attributes that it modified in vain.
@@ -367,11 +370,12 @@ class Runner:
             if timer is not None and len(timer.command) <= MAX_TIMER_COMMAND:  # 0.10 had no limit.
                 failures = TimerFailures(type(error).__name__, attempts + 1)
                 fired += draft.retry_timer(timer, failures, context.time_ms)
+            site = self.site_of(error, context)
             if tasks is not None and isinstance(command, FinishRun):
-                command.revert(tasks, error, context.time_ms)
+                command.revert(tasks, error, site, context.time_ms)
                 fired = tasks.changes
             effects = CommandEffects(
-                CommandStatus.FAILED, self.results.encode(_failure(error)), fired
+                CommandStatus.FAILED, self.results.encode(site.mark(_failure(error))), fired
             )
             return Evaluated(effects, encode_effects(effects), error)
         finally:
@@ -379,6 +383,13 @@ class Runner:
         draft.rows.apply(changes)
         draft.event_revision += len(effects.events)
         return Evaluated(effects, encoded, None)
+
+    def site_of(self, error: BaseException, context: ApplyContext) -> ErrorSite:
+        """Return what the caller of a command may know about where it failed."""
+        is_restricted = context.caller is not None
+        return ErrorSite.of(
+            error, self.node_label(), context.cursor.index, is_restricted=is_restricted
+        )
 
     def _evaluate(
         self, transaction: Transaction, command: Any, timer: Timer | None, version: int

@@ -16,6 +16,7 @@ from mosaik.machines.machine.tasks.commands import (
     RetryTasks,
 )
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
+from mosaik.machines.protocol.error_site import ErrorSite
 
 #: The most failed tasks, and the most running ones, that a status decodes. It is built on the event loop.
 _SAMPLE: Final = 100
@@ -35,6 +36,7 @@ class AppliedTasks:
         return map(self._report, self._store.failed() if failed else self._store.all())
 
     def _report(self, task: TaskState) -> TaskReport:
+        site = task.site or ErrorSite("")
         return TaskReport(
             id=task.id,
             name=task.name,
@@ -47,6 +49,9 @@ class AppliedTasks:
             key=task.key,
             queue=task.queue,
             error=task.error,
+            error_node=site.node,
+            error_index=site.index,
+            error_frames=site.frames,
         )
 
     def _state(self, task: TaskState) -> str:

@@ -78,6 +78,7 @@ class EffectsKind:
     ) -> MachineLeader:
         self._runner.join(query_context, lambda: Budget(port.settings.election_timeout))
         self._runner.is_replica = True
+        self._runner.node_label = port.node_label
         return MachineLeader(port, self.machine, self._runner, applier, propose)
 
     def schedule(self) -> _Schedule:

@@ -12,6 +12,7 @@ from mosaik.errors import AdditionNotInForce
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.machines.protocol.calls import Command, describe_error
+from mosaik.machines.protocol.error_site import ErrorSite
 from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
 
@@ -82,7 +83,7 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
         lifecycle.finish(store, task, now_ms)
         return 1
 
-    def revert(self, store: TaskStore, cause: BaseException, now_ms: int) -> None:
+    def revert(self, store: TaskStore, cause: BaseException, site: ErrorSite, now_ms: int) -> None:
         """Take back `apply`, because the command has failed.
 
         If it needs only the end of a rollout, the run stays, and its leader proposes the outcome again.
@@ -92,9 +93,9 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
         assert task is not None
         error = f"{describe_error(cause)} (in the command that the task returned)"
         if isinstance(cause, AdditionNotInForce) and task.phase is Phase.RUNNING:
-            store.update(task, error=error)
+            store.update(task, error=error, site=ErrorSite(site.node, site.index))
         else:
-            lifecycle.fail(store, task, error, None, now_ms)
+            lifecycle.fail(store, task, error, site, None, now_ms)
 
 
 class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
@@ -104,6 +105,7 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
     run: int
     error: str
     retry_ms: int | None
+    site: ErrorSite | None = None
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if (task := lifecycle.find_run(store, self.id, self.run)) is None:
@@ -111,7 +113,7 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
         if task.phase is Phase.CANCELLING:
             lifecycle.finish(store, task, now_ms)
         else:
-            lifecycle.fail(store, task, self.error, self.retry_ms, now_ms)
+            lifecycle.fail(store, task, self.error, self.site, self.retry_ms, now_ms)
         return 1
 
 

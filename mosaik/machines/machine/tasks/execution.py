@@ -16,6 +16,7 @@ from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
 from mosaik.machines.machine.tasks.run import LiveRun
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.machines.protocol.calls import Command, describe_error
+from mosaik.machines.protocol.error_site import ErrorSite
 
 #: The tasks' own `concurrency` limits the threads.
 _threads: Final = LastingExecutor(sys.maxsize, "mosaik-task")
@@ -68,7 +69,8 @@ class Execution:
         """Record an error, and return the outcome for it."""
         self.error = error
         retry_ms = None if is_final else self.method.options.retry_ms(self.task.failures + 1)
-        return FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms)
+        site = ErrorSite.of(error, self._runner.node_label(), None, is_restricted=False)
+        return FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms, site)
 
     def _call_in_thread(self, call: Callable[[], object]) -> None:
         try:

@@ -31,6 +31,7 @@ from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.schedule import MAX_SCHEDULED_BYTES
 from mosaik.machines.machine.rows.store import Change, Rows
 from mosaik.machines.machine.tasks.store import SUSPECT_RUNS, Phase, TaskState, TaskStore
+from mosaik.machines.protocol.error_site import ErrorSite
 from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX
 
 #: A suspect waits this long, so that a supervisor can restart the members that it may have killed.
@@ -41,6 +42,8 @@ _ISOLATION_MS: Final = 20_000
 #: The characters of an error that are kept, normally and while the tasks exceed their limit.
 MAX_ERROR: Final = 1000
 _MAX_ERROR_WHEN_FULL: Final = 60
+#: A larger backlog gets no further frames. In an outage, they would take the room of new tasks.
+_MAX_SIZE_FOR_FRAMES: Final = MAX_SCHEDULED_BYTES // 8
 _LOST: Final = (
     "RunLost: the leader vanished during {} runs in a row. The task may kill its process, or block "
     "the event loop"
@@ -172,24 +175,37 @@ def find_run(store: TaskStore, id: str, run: int) -> TaskState | None:
     return task if task is not None and task.is_running and task.runs == run else None
 
 
-def finish(store: TaskStore, task: TaskState, now_ms: int, error: str = "") -> None:
+def finish(
+    store: TaskStore, task: TaskState, now_ms: int, error: str = "", site: ErrorSite | None = None
+) -> None:
     """Remove a task. The next occurrence of a periodic one shows the `error`."""
     store.remove(task)
     _advance_queue(store, task.queue)
     if task.every_ms:
-        _add_occurrence(store, task.name, task.every_ms, _next_period(task, now_ms), error)
+        _add_occurrence(store, task.name, task.every_ms, _next_period(task, now_ms), error, site)
 
 
-def fail(store: TaskStore, task: TaskState, error: str, retry_ms: int | None, now_ms: int) -> None:
+def fail(
+    store: TaskStore,
+    task: TaskState,
+    error: str,
+    site: ErrorSite | None,
+    retry_ms: int | None,
+    now_ms: int,
+) -> None:
     """End a run that has failed. `retry_ms` is the delay of the next one, or None if there is none."""
     error = error[: MAX_ERROR if store.size <= MAX_SCHEDULED_BYTES else _MAX_ERROR_WHEN_FULL]
+    if site is not None and store.size > _MAX_SIZE_FOR_FRAMES:
+        site = ErrorSite(site.node, site.index)
     if task.every_ms and (retry_ms is None or now_ms + retry_ms >= _next_period(task, now_ms)):
-        finish(store, task, now_ms, error)
+        finish(store, task, now_ms, error, site)
         return
     phase = Phase.FAILED if retry_ms is None else Phase.READY
     due_ms = now_ms + (retry_ms or 0)
     failures = task.failures + 1
-    store.update(task, phase=phase, due_ms=due_ms, failures=failures, lost_runs=0, error=error)
+    store.update(
+        task, phase=phase, due_ms=due_ms, failures=failures, lost_runs=0, error=error, site=site
+    )
     _advance_queue(store, task.queue)
 
 
@@ -206,7 +222,9 @@ def interrupt(store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool) 
         store.update(task, phase=Phase.READY, due_ms=due_ms, lost_runs=lost_runs)
     else:
         error = _LOST.format(lost_runs)
-        store.update(task, phase=Phase.FAILED, due_ms=now_ms, lost_runs=lost_runs, error=error)
+        store.update(
+            task, phase=Phase.FAILED, due_ms=now_ms, lost_runs=lost_runs, error=error, site=None
+        )
         _advance_queue(store, task.queue)
 
 
@@ -257,9 +275,8 @@ def set_periods(store: TaskStore, periods: Mapping[str, int], now_ms: int) -> No
             store.remove(task)
         if every_ms:
             previous_ms = now_ms if task is None else task.first_due_ms - task.every_ms
-            _add_occurrence(
-                store, name, every_ms, previous_ms + every_ms, task.error if task else ""
-            )
+            error, site = (task.error, task.site) if task else ("", None)
+            _add_occurrence(store, name, every_ms, previous_ms + every_ms, error, site)
 
 
 def _next_period(task: TaskState, now_ms: int) -> int:
@@ -267,6 +284,10 @@ def _next_period(task: TaskState, now_ms: int) -> int:
     return task.first_due_ms + (missed + 1) * task.every_ms
 
 
-def _add_occurrence(store: TaskStore, name: str, every_ms: int, due_ms: int, error: str) -> None:
-    task = TaskState(new_id(), 0, name, Phase.READY, due_ms, due_ms, every_ms=every_ms, error=error)
+def _add_occurrence(
+    store: TaskStore, name: str, every_ms: int, due_ms: int, error: str, site: ErrorSite | None
+) -> None:
+    task = TaskState(
+        new_id(), 0, name, Phase.READY, due_ms, due_ms, every_ms=every_ms, error=error, site=site
+    )
     _append(store, task, msgspec.msgpack.encode({NAME_FIELD: TASK_PREFIX + name}))

@@ -23,6 +23,7 @@ from mosaik.machines.machine.rows.store import (
     Change,
     Rows,
 )
+from mosaik.machines.protocol.error_site import ErrorSite
 
 STATES: Final = "@tasks"
 CALLS: Final = "@task_calls"
@@ -77,6 +78,7 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         failures: The runs that raised or timed out.
         lost_runs: The consecutive runs whose leader vanished.
         error: The last error, as "Class: text".
+        site: Where that was raised.
     """
 
     id: str
@@ -93,6 +95,7 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     failures: int = 0
     lost_runs: int = 0
     error: str = ""
+    site: ErrorSite | None = None
 
     @property
     def is_running(self) -> bool:

@@ -101,8 +101,9 @@ class Awkward(Ledger):
 
 
 async def fails(call: Any) -> None:
-    with pytest.raises(CommandFailed, match=r"^ZeroDivisionError: integer division"):
+    with pytest.raises(CommandFailed, match=r"^ZeroDivisionError: integer division") as raised:
         await call
+    assert ", in divide" in str(raised.value.__cause__)
 
 
 async def stops(call: Any) -> ApplyError:

@@ -37,13 +37,14 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import View
-from mosaik.errors import ERROR_RESULTS, ApplyError, CodecError, FrameTooLarge, VersionNotInForce
+from mosaik.errors import ApplyError, CodecError, FrameTooLarge, Rejected, VersionNotInForce
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Upgrade
+from mosaik.groups.runtime.machine.query_failures import report_query_failure
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.groups.runtime.port import CorePort
@@ -71,7 +72,10 @@ _MAX_REASON: Final = 2048
 class VersionGate:
     """The comparison of this node's requests with the version in force."""
 
-    def __init__(self, machine: StateMachine[Any, Any, Any], applier: Applier) -> None:
+    def __init__(
+        self, port: CorePort, machine: StateMachine[Any, Any, Any], applier: Applier
+    ) -> None:
+        self._port = port
         self._machine = machine
         self._codec = Codec[Any](machine.command_type)
         self._applier = applier
@@ -92,8 +96,11 @@ class VersionGate:
             if not self._isolates_queries:
                 return self._machine.query(query)
             return self._applier.isolation.run(self._machine.query, query)
-        except ERROR_RESULTS as rejection:
+        except Rejected as rejection:
             raise detach(rejection) from None
+        except Exception as error:
+            report_query_failure(self._port, self._applier.applied, query, error)
+            raise
 
     def refusal(self, payloads: Sequence[bytes]) -> VersionNotInForce | None:
         """Return the error for the first command that is newer than the applied version, or None."""

@@ -24,8 +24,6 @@ from mosaik.machines.protocol.calls import name_of
 
 log = logging.getLogger("mosaik.groups")
 
-#: Seconds between two reports of one kind of failure. A traceback costs as much as dozens of commands.
-_REPORT_INTERVAL: Final = 1.0
 #: A slice of more seconds is followed by a pause. A commit or a query needs several iterations of the event
 #: loop, and would time out if each of them ran a slow command.
 _LONG_SLICE: Final = 0.1
@@ -55,16 +53,13 @@ class MachineLeader:
         #: It starts at one and doubles. A timer that kills the process takes its round with it, but
         #: after a few restarts it is the first in the schedule, where an operator finds it.
         self._round_size = 1
-        self._worker = TaskWorker(port, runner, applier, propose, self._is_news)
+        self._worker = TaskWorker(port, runner, applier, propose)
         allows = GroupProtocol(port, applier).allows
         self.evaluator: Final = Evaluator(
             machine, runner, applier, self._spawn, self._on_failed, allows, port.traces
         )
         self._resigned_term = 0
         self._paused_until = -inf
-        #: The kinds of failure that were reported in the current interval.
-        self._reported: set[object] = set()
-        self._interval_end = -inf
 
     def submit(
         self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
@@ -136,20 +131,11 @@ class MachineLeader:
     def _spawn(self, function: Callable[[], None]) -> None:
         start_in_thread(None, function).add_done_callback(lambda _: self._port.wake())
 
-    def _is_news(self, kind: object) -> bool:
-        """Return True for the first failure of its kind in the current interval."""
-        if (now := self._loop.time()) >= self._interval_end:
-            self._interval_end = now + _REPORT_INTERVAL
-            self._reported.clear()
-        is_news = kind not in self._reported
-        self._reported.add(kind)
-        return is_news
-
     def _on_failed(self, index: int, command: object, error: BaseException) -> None:
         activity = self._port.activity
         activity.counters.commands_failed += 1
         kind: tuple[type, type] = (type(command), type(error))
-        if not self._is_news(kind):
+        if not self._port.failures.is_news(kind):
             return
         message = f"command {index} ({name_of(kind[0])}) failed with {type(error).__name__}"
         activity.remember("command_failed", message, logging.WARNING)

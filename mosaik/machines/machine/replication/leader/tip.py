@@ -175,6 +175,7 @@ class Tip(Executor):
             return _without_changes(CommandStatus.FAILED, encoded)._replace(error=error)
         except CodecError as error:  # A validator may have changed its mind since the submission.
             failure = CommandFailed(f"CodecError: {text_of(error)}")
+            self._runner.site_of(error, context).mark(failure)
             return _without_changes(CommandStatus.FAILED, self._sessions.codec.encode(failure))
         if (refusal := self._applier.code.refusal(command, self._version)) is not None:
             return _without_changes(CommandStatus.TOO_NEW, str(refusal).encode())

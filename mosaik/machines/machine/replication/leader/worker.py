@@ -59,7 +59,7 @@ class _Run:
 
 
 class TaskWorker:
-    """Every member has this object. ``is_news`` limits the rate at which a kind of failure is logged."""
+    """Every member has this object."""
 
     def __init__(
         self,
@@ -67,13 +67,11 @@ class TaskWorker:
         runner: Runner,
         applier: Applier,
         propose: Propose,
-        is_news: Callable[[object], bool],
     ) -> None:
         self._port = port
         self._runner = runner
         self._applier = applier
         self._propose = propose
-        self._is_news = is_news
         self._loop = asyncio.get_running_loop()
         self._alarm = Alarm(port.turns, propose)
         self._leadership: LeaderTerm | None = None
@@ -232,7 +230,7 @@ class TaskWorker:
 
     def _log_failure(self, execution: Execution, outcome: FailRun) -> None:
         task, error, activity = execution.task, execution.error, self._port.activity
-        if not self._is_news((task.name, type(error), outcome.retry_ms is None)):
+        if not self._port.failures.is_news((task.name, type(error), outcome.retry_ms is None)):
             return
         message = f"task {task.name} ({task.id}) failed with {type(error).__name__}"
         if outcome.retry_ms is None and not task.every_ms:

@@ -1,0 +1,57 @@
+"""The message of `IdempotencyConflict`. The group has only hashes, so the caller examines the command."""
+
+from collections.abc import Iterator, Mapping
+from copy import deepcopy
+from itertools import islice
+from typing import Any, Final
+
+from msgspec import NODEFAULT
+
+from mosaik.errors import IdempotencyConflict
+from mosaik.machines.values.copying import copy_value
+from mosaik.primitives.encoding.records import fields_of, is_record
+
+#: The message of mosaik 0.10 starts like this too.
+_CONDITION: Final = "not applied: the idempotency key was used for a different command"
+#: The most values to examine, the most of those from one container, and the most fields to name.
+_MAX_VALUES: Final = 1000
+_MAX_ITEMS: Final = 20
+_MAX_NAMES: Final = 10
+_CONTAINERS: Final[tuple[type, ...]] = (list, tuple, set, frozenset, Mapping)
+
+
+def key_conflict(index: int) -> IdempotencyConflict:
+    """Return the error for a key that another command has used at a log index."""
+    return IdempotencyConflict(
+        f"{_CONDITION}, at index {index}. Usually a retry has built an argument anew, such as a "
+        "random id or the current time. Create such values inside the command, or send the same "
+        "ones again. Use a new key for a new command"
+    )
+
+
+def name_generated_fields(result: object, command: object) -> None:
+    """If a command's result is a `key_conflict`, add the fields that may differ between attempts."""
+    if type(result) is not IdempotencyConflict or not str(result).startswith(_CONDITION):
+        return
+    if names := sorted({*_generated_fields(command)})[:_MAX_NAMES]:
+        hint = "These fields have a default factory, which may give each attempt another value"
+        result.args = (f"{result}. {hint}: {', '.join(names)}",)
+
+
+def _generated_fields(command: object) -> Iterator[str]:
+    """Name the fields with a factory, but not of a container. Calling one could have side effects."""
+    values: list[Any] = [command]
+    for value in islice(values, _MAX_VALUES):
+        cls: type = value.__class__
+        if is_record(cls):
+            for field in fields_of(cls):
+                values.append(part := getattr(value, field.name, None))
+                if _is_generated(field.factory) and not isinstance(part, _CONTAINERS):
+                    yield f"{cls.__name__}.{field.name}"
+        elif issubclass(cls, _CONTAINERS):
+            values += islice(value.values() if issubclass(cls, Mapping) else value, _MAX_ITEMS)
+
+
+def _is_generated(factory: object) -> bool:
+    """Return False without a factory, and for one with which mosaik copies a constant default."""
+    return factory is not NODEFAULT and getattr(factory, "func", None) not in (copy_value, deepcopy)
