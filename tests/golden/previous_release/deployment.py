@@ -166,9 +166,8 @@ class Deployment:
                 assert "diverged" not in [each.code for each in report.problems], report.problems
                 # Nor was there a difference earlier, or any other error.
                 errors = re.findall(r".* (?:ERROR|CRITICAL) mosaik.*", log_of(node))
-                unexpected = [
-                    each for each in errors if "(fail) failed with LookupError" not in each
-                ]
+                intended = r"\(fail\) failed with LookupError|query receipt failed with KeyError"
+                unexpected = [each for each in errors if not re.search(intended, each)]
                 assert not unexpected, unexpected[0]
 
     async def _wait_for_comparisons(

@@ -20,6 +20,7 @@ from mosaik.groups.runtime.machine.session_table import CachedResult
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader import evaluator
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
@@ -284,7 +285,11 @@ async def test_failure_leaves_its_key_unused_but_not_its_sequence_number() -> No
     leader.expect("run -1; 6 raises Rejected; 7 repeats 6")
 
 
-async def test_failure_is_logged_as_by_0_10_until_every_member_has_upgraded() -> None:
+async def test_failure_is_logged_as_by_0_10_until_every_member_has_upgraded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # The site only adds attributes to the error. `test_rolling_upgrade` gives those to 0.10.0.
+    edits(Runner.run, "site.mark(_failure(error))", "_failure(error)").plant(monkeypatch)
     leader = Leader()
     leader.allows.return_value = False
     for sequence in 1, 2:
