@@ -285,15 +285,14 @@ async def test_failure_leaves_its_key_unused_but_not_its_sequence_number() -> No
     leader.expect("run -1; 6 raises Rejected; 7 repeats 6")
 
 
-async def test_failure_is_logged_as_by_0_10_until_every_member_has_upgraded(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    # The site only adds attributes to the error. `test_rolling_upgrade` gives those to 0.10.0.
-    edits(Runner.run, "site.mark(_failure(error))", "_failure(error)").plant(monkeypatch)
+async def test_failure_is_logged_as_by_0_10_until_every_member_has_upgraded() -> None:
     leader = Leader()
     leader.allows.return_value = False
-    for sequence in 1, 2:
-        leader.commit_with_key(sequence, SLOW)
+    with pytest.MonkeyPatch.context() as patch:
+        # The site only adds attributes to the error. `test_rolling_upgrade` gives those to 0.10.0.
+        edits(Runner.run, "site.mark(_failure(error))", "_failure(error)").plant(patch)
+        for sequence in 1, 2:
+            leader.commit_with_key(sequence, SLOW)
     assert [each.payload for each in leader.log[1:]] == [FAILURE_OF_0_10, REPEAT_OF_0_10]
 
 
