@@ -109,7 +109,7 @@ def check_key(key: object, what: str = "key") -> str:
     return str.__str__(key)  # A subclass of str may not survive a snapshot.
 
 
-def retry_delay_ms(failures: int, first_ms: int = _FIRST_RETRY_MS) -> int:
+def retry_delay_ms(failures: int, first_ms: int) -> int:
     """Return the delay after so many failures. It doubles, up to a limit."""
     doublings = min(failures - 1, _MAX_RETRY_MS.bit_length())
     return max(first_ms, min(first_ms << doublings, _MAX_RETRY_MS))
@@ -168,7 +168,7 @@ def failed_timers_in(rows: Rows) -> Iterator[Timer]:
 
 def retry_changes(rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int) -> list[Change]:
     """Return the changes that set a timer again, after it was removed and its command has failed."""
-    retry = timer._replace(due_ms=now_ms + retry_delay_ms(failures.attempts))
+    retry = timer._replace(due_ms=now_ms + retry_delay_ms(failures.attempts, _FIRST_RETRY_MS))
     staged = TimerChanges(rows)
     staged.stage(retry.key, retry)  # Its removal has made room for it.
     changes = staged.changes()
