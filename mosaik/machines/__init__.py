@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from mosaik.machines.machine.base import Machine
     from mosaik.machines.machine.declarations.local import Local
     from mosaik.machines.machine.declarations.methods import command, query
+    from mosaik.machines.machine.declarations.tasks import Task, TaskRequest, task
     from mosaik.machines.machine.indexes.declaration import IndexOf
-    from mosaik.machines.machine.tasks.declaration import Task, TaskRequest, task
     from mosaik.machines.machine.tasks.run import TaskRun
 
 __all__ = [
@@ -59,7 +59,7 @@ __all__ = [
 ]
 
 _METHODS = "mosaik.machines.machine.declarations.methods"
-_TASKS = "mosaik.machines.machine.tasks.declaration"
+_TASKS = "mosaik.machines.machine.declarations.tasks"
 _HOMES = {
     "IndexOf": "mosaik.machines.machine.indexes.declaration",
     "KeyValue": "mosaik.machines.key_value",

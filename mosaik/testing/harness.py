@@ -19,8 +19,8 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.tasks.commands import FinishRun, StartTasks
-from mosaik.machines.machine.tasks.execution import Execution
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.machines.protocol.calls import Returning, preview
 from mosaik.machines.protocol.isolation import Isolation

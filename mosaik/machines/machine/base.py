@@ -23,11 +23,11 @@ from mosaik.machines.machine.declarations.methods import describe_undecodable
 from mosaik.machines.machine.declarations.running import track
 from mosaik.machines.machine.declarations.schedule import check_key
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
+from mosaik.machines.machine.declarations.tasks import Task, TaskMethod, inherited_tasks, methods_of
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces_method
-from mosaik.machines.machine.tasks.declaration import Task, TaskMethod, inherited_tasks, methods_of
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.machines.protocol.calls import Command, Query, describe_misuse
 from mosaik.machines.protocol.context import ApplyContext, MachineContext

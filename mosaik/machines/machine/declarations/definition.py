@@ -22,8 +22,8 @@ from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
+from mosaik.machines.machine.declarations.tasks import TaskMethod
 from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
-from mosaik.machines.machine.tasks.declaration import TaskMethod
 from mosaik.machines.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.machines.values.classes import (
     require_storable_state,

@@ -27,6 +27,7 @@ from mosaik.machines.machine.rows.store import (
     DEFINE,
     DELETE,
     INDEXED,
+    MAX_SCHEDULED_BYTES,
     PUT,
     SORTED,
     VALUE,
@@ -37,9 +38,7 @@ from mosaik.machines.protocol.calls import Command
 from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
 
-#: The limit for all timers, and again for all tasks. A timer counts with its key, its command and
-#: `_OVERHEAD` bytes.
-MAX_SCHEDULED_BYTES: Final = 128 << 20
+#: What a timer counts for besides its key and its command.
 _OVERHEAD: Final = 128
 #: The limit for one timer's command. An entry must have room for it next to a failure.
 MAX_TIMER_COMMAND: Final = 15 << 20

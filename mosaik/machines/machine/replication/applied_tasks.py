@@ -6,8 +6,8 @@ from itertools import islice
 from typing import Final
 
 from mosaik.groups.runtime.machine.task_reports import TaskCounts, TaskHealth, TaskReport
-from mosaik.machines.machine.declarations.schedule import MAX_SCHEDULED_BYTES
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.rows.store import MAX_SCHEDULED_BYTES
 from mosaik.machines.machine.tasks.commands import (
     BATCH,
     BATCH_BYTES,

@@ -33,6 +33,8 @@ MOVE: Final = 4
 
 Change = Sequence[Any]
 
+#: The limit for all timers, and again for all tasks.
+MAX_SCHEDULED_BYTES: Final = 128 << 20
 #: What `Rows.size_of` counts for a number, and for the framing of any other cell.
 _CELL_BYTES: Final = 2
 _CHUNK_ROWS: Final = 1024

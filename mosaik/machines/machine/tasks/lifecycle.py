@@ -28,8 +28,7 @@ from uuid import uuid4
 import msgspec
 
 from mosaik.errors import ConfigError
-from mosaik.machines.machine.declarations.schedule import MAX_SCHEDULED_BYTES
-from mosaik.machines.machine.rows.store import Change, Rows
+from mosaik.machines.machine.rows.store import MAX_SCHEDULED_BYTES, Change, Rows
 from mosaik.machines.machine.tasks.store import SUSPECT_RUNS, Phase, TaskState, TaskStore
 from mosaik.machines.protocol.error_site import ErrorSite
 from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX

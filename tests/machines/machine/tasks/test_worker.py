@@ -14,8 +14,8 @@ from mosaik.consensus.raft import transfer
 from mosaik.errors import AdditionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
-from mosaik.machines.machine.tasks.execution import Execution
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
 from tests.groups.fakes import World
 from tests.groups.upgrades.support import Node, Nodes

@@ -12,6 +12,7 @@ from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.declarations.schedule import FireTimer, first_timer, place_of
 from mosaik.machines.machine.evaluation.effects import encode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated
+from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.trace_rows import (
     TASK_TRACES,
     TIMER_TRACES,
@@ -21,7 +22,6 @@ from mosaik.machines.machine.replication.leader.trace_rows import (
 )
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.commands import FinishRun
-from mosaik.machines.machine.tasks.execution import Execution
 from mosaik.machines.machine.tasks.lifecycle import find_run
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.machines.protocol.calls import name_of

@@ -26,6 +26,7 @@ from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.alarm import Alarm
 from mosaik.machines.machine.replication.leader.tracing import start_traced
 from mosaik.machines.machine.tasks.commands import (
@@ -35,7 +36,6 @@ from mosaik.machines.machine.tasks.commands import (
     StartTasks,
     TaskCommand,
 )
-from mosaik.machines.machine.tasks.execution import Execution
 from mosaik.machines.machine.tasks.lifecycle import changed_periods, next_start
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
 
