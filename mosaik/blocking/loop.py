@@ -36,8 +36,10 @@ import asyncio
 import atexit
 import ctypes
 import logging
+import sys
 import threading
 import time
+import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
@@ -172,10 +174,21 @@ class LoopThread:
                 probe, silent_probes = Latch(), 0
                 self.call_soon(probe.set)
                 continue
+            if self._is_at_breakpoint():
+                started, silent_probes = time.monotonic(), 0
+                continue
             silent_probes += 1
             if limit.has_passed(time.monotonic() - started, silent_probes * _PROBE_WAIT):
                 break
         return finished.is_set
+
+    def _is_at_breakpoint(self) -> bool:
+        """Return True if pdb, or another debugger that is built on `bdb`, holds the loop's thread."""
+        for top in sys._current_frames().values():  # pyright: ignore[reportPrivateUsage]
+            frames = [frame for frame, _ in traceback.walk_stack(top)]
+            if any(frame.f_code is LoopThread._serve.__code__ for frame in frames):
+                return any(frame.f_globals.get("__name__") == "bdb" for frame in frames)
+        return False
 
     def _abandon(self, call: _Call[T], undo: Callable[[T], Awaitable[object]] | None) -> Latch:
         """Start to cancel or undo a call. Return the event that is set when that is done."""

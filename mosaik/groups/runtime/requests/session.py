@@ -35,6 +35,10 @@ from mosaik.primitives.session_header import SessionId, stamp
 
 #: Seconds between a failure and the next attempt, and the precision of deadlines.
 _TICK: Final = 0.02
+#: A node that notices a deadline this many seconds late was not running, as at a breakpoint.
+_STALL: Final = 0.5
+#: It then gets these seconds, once, to learn the outcome of a command that it has sent.
+_GRACE: Final = 1.0
 
 
 class _Execution:
@@ -43,6 +47,7 @@ class _Execution:
     attempt: Request | None = None
     sequence = 0
     is_in_doubt = False
+    has_had_grace = False
     #: A command of ``feed`` has been queued behind it.
     is_followed = False
 
@@ -51,6 +56,7 @@ class _Execution:
         self.key = key
         self.timeout = timeout
         self.started = now
+        self.deadline = now + timeout
 
 
 class OwnSession:
@@ -91,7 +97,7 @@ class OwnSession:
             self._forget_id()  # Once the command is in doubt, it could not move to a new session.
         execution = _Execution(request, key, timeout, self._clock())
         self.executions.append(execution)
-        self.due = min(self.due, execution.started + timeout)
+        self.due = min(self.due, execution.deadline)
         self._attempt(execution)
 
     def on_feed(self) -> None:
@@ -109,9 +115,13 @@ class OwnSession:
         if now < self.due:
             return
         reason = hold_reason or self._reason or "no leader has confirmed it"
-        for execution in [each for each in self.executions if now >= each.started + each.timeout]:
+        for execution in [each for each in self.executions if now >= each.deadline]:
+            was_stalled = now > execution.deadline + _STALL
+            if was_stalled and execution.sequence and not execution.has_had_grace:
+                execution.deadline, execution.has_had_grace = now + _GRACE, True
+                continue
             self._give_up(execution, f"timed out after {execution.timeout:g} s ({reason})")
-        deadlines = (each.started + each.timeout for each in self.executions)
+        deadlines = (each.deadline for each in self.executions)
         self.due = max(min(deadlines, default=inf), now + _TICK)
 
     def retry(self) -> None:
