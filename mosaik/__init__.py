@@ -6,7 +6,7 @@ The package has three rings, and with two exceptions the first imports nothing f
   `transport`, `discovery` and `tickets`.
 * **The tools** use, operate and test a group: `client`, `admin`, `cli` and `testing`.
 * **Built on the core** are `Machine` (`machines.machine`, `state`), `KeyValue` (`machines.key_value`,
-  `coordination`, `etcd`), `collections`, `streams`, `monitoring` and `blocking`.
+  `coordination`, `etcd`), `collections`, `streams`, `monitoring`, `blocking` and `web`.
 
 docs/explanation/architecture.md has a picture, and the exceptions. docs/glossary.md defines the terms.
 

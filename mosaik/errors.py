@@ -3,6 +3,7 @@
 ```text
 MosaikError
 ├── ConfigError                   a setting, an argument, a handle or the node's key cannot be used
+│   └── InvalidIdempotencyKey     the idempotency key is empty, too long or no text
 ├── CodecError                    bytes cannot be decoded, or a value cannot be encoded
 │   └── FrameTooLarge             a message or value exceeds its size limit
 ├── StorageError                  a storage operation failed
@@ -85,6 +86,7 @@ __all__ = [
     "IdempotencyConflict",
     "InternalError",
     "InvalidBatch",
+    "InvalidIdempotencyKey",
     "InvalidSnapshot",
     "InvalidTicket",
     "LeaseLost",
@@ -138,6 +140,10 @@ class ConfigError(MosaikError, ValueError):
     The message names it. This includes a key file or data directory that is missing, readable by other
     users or owned by another node, and a handle that is used outside its thread, event loop or process.
     """
+
+
+class InvalidIdempotencyKey(ConfigError):
+    """The idempotency key is not a text of 1 to 1,024 characters. The command was not sent."""
 
 
 class CodecError(MosaikError, ValueError):

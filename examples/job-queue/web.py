@@ -4,14 +4,13 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Annotated
 
-from fastapi import BackgroundTasks, FastAPI, Header, HTTPException, Request
-from fastapi.responses import JSONResponse
+from fastapi import BackgroundTasks, FastAPI, Header, HTTPException
 from jobs import Channel, Job, Jobs
 from pydantic import BaseModel, Field
 from worker import drain
 
-from mosaik import Client, CommandFailed, IdempotencyConflict, MosaikError
-from mosaik.errors import CodecError
+from mosaik import Client, MosaikError
+from mosaik.web import error_handler
 
 client = Client.from_config("client.toml", machine=Jobs())
 
@@ -23,7 +22,7 @@ async def lifespan(_: FastAPI) -> AsyncGenerator[None]:
         yield
 
 
-app = FastAPI(title="Job queue", lifespan=lifespan)
+app = FastAPI(title="Job queue", lifespan=lifespan, exception_handlers={MosaikError: error_handler})
 
 
 class Notification(BaseModel, extra="forbid"):
@@ -32,21 +31,6 @@ class Notification(BaseModel, extra="forbid"):
     channel: Channel
     text: str = Field(max_length=1000)
     priority: int = Field(default=0, ge=0, le=9)
-
-
-@app.exception_handler(MosaikError)
-async def error_response(_: Request, error: MosaikError) -> JSONResponse:
-    """After a 503, the caller repeats its request with the same key, whatever became of the first."""
-    match error:
-        case IdempotencyConflict():
-            status = 409
-        case CodecError():  # such as an id beyond 64 bits
-            status = 422
-        case CommandFailed():  # a bug in the machine; the key is still unused
-            status = 500
-        case _:
-            status = 503
-    return JSONResponse({"detail": str(error)}, status)
 
 
 @app.post("/jobs", status_code=202)

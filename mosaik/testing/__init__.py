@@ -1,6 +1,7 @@
 """Tools for testing applications that use mosaik, including their crash recovery.
 
 - `MachineHarness` runs a state machine in a unit test, without a network.
+- `MemoryGroup` gives a real group of one member, for a test of a web handler.
 - `check_machine` searches for a sequence of commands that breaks a `Machine`.
 - `Cluster` runs real node processes that a test can kill, pause, partition and give failing disks.
   The pytest fixture `cluster` provides one.
@@ -19,6 +20,7 @@ from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equ
 from mosaik.testing.harness import MachineHarness, StateChanged
 from mosaik.testing.machines.check import check_machine
 from mosaik.testing.machines.tasks import HarnessTask
+from mosaik.testing.memory_group import MemoryGroup
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.ports import free_ports
 from mosaik.testing.processes.cluster import Cluster
@@ -44,6 +46,7 @@ __all__ = [
     "DatabaseServer",
     "HarnessTask",
     "MachineHarness",
+    "MemoryGroup",
     "NodeDisk",
     "NotRunning",
     "Process",

@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from blake3 import blake3
 
-from mosaik.errors import CodecError, ConfigError, FrameTooLarge
+from mosaik.errors import CodecError, FrameTooLarge, InvalidIdempotencyKey
 from mosaik.machines.protocol.calls import Command, preview
 from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.calls.adapter import fingerprint_of
@@ -71,7 +71,7 @@ class CommandCodec:
     def encode_key(self, key: object, payload: bytes) -> bytes:
         """Return the `SessionHeader.key` for a valid payload. It is equal in every process."""
         if not isinstance(key, str) or not 0 < len(key) <= _MAX_KEY:
-            raise ConfigError(
+            raise InvalidIdempotencyKey(
                 f"idempotency_key must be a str of 1 to {_MAX_KEY} characters, not {key!r:.80}"
             )
         # Decoding gives the command as the machine sees it, such as 1.0 for a float that was passed as 1.

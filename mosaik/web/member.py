@@ -1,0 +1,74 @@
+"""A member that lives as long as an ASGI application."""
+
+import os
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager
+from typing import Generic, TypeVar
+
+from mosaik.config import PATH_VARIABLE
+from mosaik.errors import ConfigError
+from mosaik.groups import Group
+from mosaik.machines.protocol.state_machine import StateMachine
+from mosaik.network import Network
+
+C = TypeVar("C")
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+class EmbeddedMember(Generic[C, Q, R]):
+    """Runs a member of the configured `[group]` in an application: `FastAPI(lifespan=member.lifespan)`.
+
+    Creating it reads no file, so a test can import the application without a configuration.
+
+    Args:
+        machine: The machine's class, or a function that returns a new machine.
+        config: The TOML file. Defaults to the one that `MOSAIK_CONFIG` names, or else `./mosaik.toml`.
+
+    Raises:
+        ConfigError: `machine` is an instance.
+    """
+
+    def __init__(
+        self,
+        machine: Callable[[], StateMachine[C, Q, R]],
+        config: str | os.PathLike[str] | None = None,
+    ) -> None:
+        if not callable(machine):
+            raise ConfigError(
+                f"each start needs a new machine; write EmbeddedMember({type(machine).__name__})"
+            )
+        self._machine = machine
+        self._config = config
+        self._group: Group[C, Q, R] | None = None
+
+    @property
+    def group(self) -> Group[C, Q, R]:
+        """The handle for the handlers. A test assigns that of a `mosaik.testing.MemoryGroup`.
+
+        Raises:
+            ConfigError: The lifespan has not started, and no group was assigned.
+        """
+        if self._group is None:
+            raise ConfigError(
+                "the member has not started; pass lifespan=member.lifespan to the application. In a "
+                "test, write `async with MemoryGroup(YourMachine) as member.group`"
+            )
+        return self._group
+
+    @group.setter
+    def group(self, group: Group[C, Q, R]) -> None:
+        self._group = group
+
+    @asynccontextmanager
+    async def lifespan(self, _app: object = None, /) -> AsyncGenerator[None]:
+        """Run the node within this context. It does not wait for a leader, because each call does.
+
+        The errors are those of `Network.start` and `Network.join`.
+        """
+        path = self._config or os.environ.get(PATH_VARIABLE) or "mosaik.toml"
+        async with (
+            Network.from_config(path) as network,
+            network.join(machine=self._machine()) as self._group,
+        ):
+            yield

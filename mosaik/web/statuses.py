@@ -1,0 +1,87 @@
+"""The HTTP status of each error."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from mosaik import errors
+
+
+@dataclass(frozen=True)
+class HttpError:
+    """The answer to a request that a mosaik error has ended.
+
+    Attributes:
+        status: The HTTP status. After 503, the same request may succeed later.
+        is_retry_safe: The call that raised is known to have had no effect. If this is False, repeat it
+            only with its idempotency key. It says nothing about earlier calls of the handler.
+        detail: A text that the public may see: the message of the application's own `Rejected`, and
+            otherwise a fixed one, which names no node, path, code or stored value.
+    """
+
+    status: int
+    is_retry_safe: bool
+    detail: str
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """`Retry-After`, which makes some clients repeat a request, if that is safe and may help."""
+        return {"Retry-After": "1"} if self.status == 503 and self.is_retry_safe else {}
+
+
+_UNAVAILABLE: Final = HttpError(503, True, "the service is unavailable; try again")
+_UNKNOWN: Final = HttpError(
+    503, False, "the request may have taken effect; repeat it only with the same idempotency key"
+)
+#: An error has the answer of its nearest class.
+_ANSWERS: Final[dict[type, HttpError]] = {
+    errors.InvalidIdempotencyKey: HttpError(400, True, "the idempotency key is empty or too long"),
+    errors.PermissionDenied: HttpError(403, True, "permission denied"),
+    errors.DuplicateKey: HttpError(409, True, "a value that must be unique is already in use"),
+    errors.IdempotencyConflict: HttpError(
+        409, True, "the idempotency key was used for a different request"
+    ),
+    errors.BatchRejected: HttpError(409, False, "a part of the request was refused"),
+    errors.LockUnavailable: HttpError(409, True, "the resource is locked"),
+    errors.Compacted: HttpError(410, True, "these events are no longer kept"),
+    errors.NotRetained: HttpError(410, True, "this state is no longer kept"),
+    # These two do not tell an argument from a result.
+    errors.FrameTooLarge: HttpError(413, False, "a value is too large"),
+    errors.CodecError: HttpError(422, False, "a value has the wrong type or is out of range"),
+    errors.CommandFailed: HttpError(500, True, "internal error; the request had no effect"),
+    errors.ResultUnavailable: HttpError(
+        500, False, "the request took effect, but its result is not available"
+    ),
+    errors.Offline: _UNAVAILABLE,
+    errors.QueryOffline: _UNAVAILABLE,
+    errors.VersionNotInForce: _UNAVAILABLE,
+    errors.DialError: _UNAVAILABLE,
+    errors.OutcomeUnknown: _UNKNOWN,
+    errors.GroupTerminated: _UNKNOWN,
+    errors.ClusterLost: _UNKNOWN,
+    errors.LeaseLost: _UNKNOWN,
+    errors.NetworkError: _UNKNOWN,
+    errors.StreamClosed: _UNKNOWN,
+}
+
+
+def http_error(error: Exception) -> HttpError:
+    """Return the HTTP status of an error, whether a retry is safe, and a text for the response.
+
+    | Status | A retry is safe | Only with the idempotency key |
+    |---|---|---|
+    | 400 | `InvalidIdempotencyKey` | |
+    | 403 | `PermissionDenied` | |
+    | 409 | Any other `Rejected`, `LockUnavailable` | `BatchRejected` |
+    | 410 | `Compacted`, `NotRetained` | |
+    | 413 | | `FrameTooLarge` |
+    | 422 | | `CodecError` |
+    | 500 | `CommandFailed` | `ResultUnavailable`, and every exception that is not listed |
+    | 503 | `Offline`, `QueryOffline` | `OutcomeUnknown`, `GroupTerminated`, `ClusterLost` |
+    | 503 | `VersionNotInForce`, `DialError` | `LeaseLost`, `StreamClosed`, any other `NetworkError` |
+
+    Your subclass of `Rejected` can choose its status with an attribute, such as `http_status = 404`.
+    """
+    answer = next((_ANSWERS[cls] for cls in type(error).__mro__ if cls in _ANSWERS), None)
+    if isinstance(error, errors.Rejected) and (answer is None or hasattr(error, "http_status")):
+        return HttpError(getattr(error, "http_status", 409), True, str(error))
+    return answer or HttpError(500, False, "internal error")

@@ -1,0 +1,53 @@
+"""`EmbeddedMember`, and the response to a bug in its machine."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from mosaik import CommandFailed, ConfigError, GroupKey, Machine, command
+from mosaik.testing import MemoryGroup
+from mosaik.web import EmbeddedMember, error_handler
+from tests.docs.pages import ROOT
+
+
+class Buggy(Machine, name="buggy"):
+    total: int = 0
+
+    @command
+    def add(self, divisor: int) -> int:
+        self.total += 1 // divisor
+        return self.total
+
+
+def test_group_before_the_lifespan_names_the_remedy() -> None:
+    with pytest.raises(ConfigError, match="lifespan=member"):
+        _ = EmbeddedMember(Buggy).group
+
+
+@pytest.mark.real_time
+async def test_second_lifespan_keeps_the_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MOSAIK_NETWORK__LISTEN", "127.0.0.1:0")
+    shutil.copy(ROOT / "examples/orders/mosaik.toml", tmp_path)
+    GroupKey.generate().write_file("group.key")
+    member = EmbeddedMember(Buggy)
+    for total in (1, 2):
+        async with member.lifespan():
+            assert (await member.group.execute(Buggy.add(1), timeout=60)).result == total
+
+
+async def test_bug_goes_to_the_log_and_not_into_the_response(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    pytest.importorskip("starlette")
+    async with MemoryGroup(Buggy) as group:
+        with pytest.raises(CommandFailed) as raised:
+            await group.execute(Buggy.add(0))
+    caplog.clear()
+    response = await error_handler(None, raised.value)
+    assert response.status_code == 500
+    assert response.body == b'{"detail":"internal error; the request had no effect"}'
+    assert "ZeroDivisionError" in caplog.text

@@ -1,0 +1,77 @@
+"""The HTTP status of each error."""
+
+import re
+
+import pytest
+
+from mosaik import errors
+from mosaik.machines import Counter
+from mosaik.testing import MemoryGroup
+from mosaik.web import HttpError, http_error
+
+#: A new class of error fails the test until it is listed here.
+EXPECTED = {
+    (400, True): "InvalidIdempotencyKey",
+    (403, True): "PermissionDenied",
+    (409, True): "Rejected DuplicateKey IdempotencyConflict OutOfRange LockUnavailable",
+    (409, False): "BatchRejected",
+    (410, True): "Compacted NotRetained",
+    (413, False): "FrameTooLarge",
+    (422, False): "CodecError",
+    (500, True): "CommandFailed TimeLimitExceeded",
+    (
+        500,
+        False,
+    ): """MosaikError ConfigError InternalError InvalidTicket GroupError ResultUnavailable
+        ApplyError GroupMismatch WrongKey AdminDisabled UnknownMember StorageError StorageUnavailable
+        InvalidBatch CorruptEntry StorageFull StorageLocked StorageMismatch UnexpectedStore
+        StoragePoisoned StorageLost SnapshotUnavailable InvalidSnapshot StorageClosed""",
+    (503, True): "Offline QueryOffline VersionNotInForce AdditionNotInForce DialError",
+    (503, False): """OutcomeUnknown GroupTerminated ClusterLost LeaseLost StreamClosed NetworkError
+        LinkClosed ProtocolViolation""",
+}
+ANSWERS = {
+    cls.__name__: http_error(cls.__new__(cls, "secret"))
+    for cls in vars(errors).values()
+    if isinstance(cls, type) and issubclass(cls, errors.MosaikError)
+}
+
+
+def test_every_error_class_has_its_status_and_retry_safety() -> None:
+    expected = {name: pair for pair, names in EXPECTED.items() for name in names.split()}
+    assert {name: (it.status, it.is_retry_safe) for name, it in ANSWERS.items()} == expected
+
+
+def test_documented_table_is_true() -> None:
+    rows = re.findall(r"\| (\d+) \|(.*)\|(.*)\|", http_error.__doc__ or "")
+    assert {int(row[0]) for row in rows} == {status for status, _ in EXPECTED}
+    for status, safe, unsafe in rows:
+        for is_safe, cell in ((True, safe), (False, unsafe)):
+            assert set(re.findall(r"`(\w+)`", cell)) <= set(
+                EXPECTED.get((int(status), is_safe), "").split()
+            )
+
+
+def test_only_plain_rejections_show_their_message() -> None:
+    assert {name for name, it in ANSWERS.items() if "secret" in it.detail} == {
+        "Rejected",
+        "OutOfRange",
+    }
+    assert http_error(KeyError("secret")) == HttpError(500, False, "internal error")
+
+
+def test_only_safe_retries_are_invited() -> None:
+    assert {name for name, it in ANSWERS.items() if it.headers} == set(EXPECTED[503, True].split())
+
+
+@pytest.mark.parametrize("base", [errors.Rejected, errors.PermissionDenied])
+def test_rejection_chooses_its_status(base: type[Exception]) -> None:
+    missing = type("Missing", (base,), {"http_status": 404})
+    assert http_error(missing("no such order")) == HttpError(404, True, "no such order")
+
+
+async def test_overlong_idempotency_key_is_a_bad_request() -> None:
+    async with MemoryGroup(Counter) as group:
+        with pytest.raises(errors.ConfigError) as raised:
+            await group.execute(Counter.Increment(1), idempotency_key="k" * 1025)
+    assert http_error(raised.value).status == 400
