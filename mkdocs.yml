@@ -85,6 +85,7 @@ nav:
       - explanation/machine-or-state-machine.md
       - how-to/implement-state-machine.md
   - Build:
+      - how-to/build-a-web-service.md
       - how-to/run-in-your-server.md
       - Clients:
           - how-to/use-a-client.md
@@ -146,6 +147,7 @@ nav:
           - reference/api/coordination.md
           - reference/api/streams.md
           - reference/api/blocking.md
+          - reference/api/web.md
           - reference/api/storage.md
           - reference/api/tickets.md
           - reference/api/errors.md

@@ -16,7 +16,7 @@ from sybil.parsers.markdown import CodeBlockParser
 from tests.docs.pages import PAGES, README, ROOT, is_file_block
 
 #: Code blocks in these languages are not run.
-NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash", "ini", "sql"}
+NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash", "ini", "sql", "diff"}
 #: These run the simulator, start processes or wait for default timeouts.
 SLOW_PAGES = {"testing.md", "check-linearizability.md", "join-a-group.md"}
 FENCE = re.compile(r"^ *```(.*)$", re.MULTILINE)

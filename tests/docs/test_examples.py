@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT
+from tests.docs.pages import DOCS, ROOT, files
 
 
 @pytest.mark.slow
@@ -20,10 +20,10 @@ from tests.docs.pages import ROOT
     ("example", "modules"),
     [
         ("replicated-sqlite", []),
-        ("reservations", ["fastapi", "uvicorn", "httpx"]),
+        ("orders", ["fastapi", "uvicorn", "httpx", "django", "gunicorn"]),
         ("job-queue", ["fastapi", "uvicorn", "httpx", "celery", "redis"]),
     ],
-    ids=["replicated-sqlite", "reservations", "job-queue"],
+    ids=["replicated-sqlite", "orders", "job-queue"],
 )
 def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[str]) -> None:
     for module in modules:
@@ -46,3 +46,10 @@ def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[st
     assert process.returncode == 0, output
     if skipped := [line for line in output.splitlines() if line.startswith("SKIPPED")]:
         pytest.skip("; ".join(skipped))
+
+
+def test_web_service_guide_shows_the_files_of_its_example() -> None:
+    shown = files(DOCS / "how-to" / "build-a-web-service.md")
+    assert "shop.py" in shown
+    for name, text in shown.items():
+        assert text.rstrip() == (ROOT / "examples" / "orders" / name).read_text().rstrip()

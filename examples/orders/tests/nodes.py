@@ -1,7 +1,7 @@
 """Runs three nodes on this machine, and restarts them on request. It stands in for an orchestrator."""
 
 import os
-import re
+import shutil
 import subprocess
 import sys
 import time
@@ -10,12 +10,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import httpx
+import pytest
 
 from mosaik import GroupKey
 
-HERE = Path(__file__).resolve().parent
-#: The HTTP ports of the three nodes, and then their ports for mosaik.
-PORTS = (8001, 8002, 8003, 7001, 7002, 7003)
+HERE = Path(__file__).resolve().parents[1]
 
 
 class Node:
@@ -29,18 +28,21 @@ class Node:
         self.port = ports[number - 1]
         self.url = f"http://127.0.0.1:{self.port}"
         self.environ = {
-            "MOSAIK_CONFIG": str(HERE / "mosaik.toml"),
+            "MOSAIK_CONFIG": str(HERE / "cluster.toml"),
+            "MOSAIK_CONSENSUS__BOOTSTRAP_DELAY": "0.5",
             "MOSAIK_NETWORK__DATA_DIR": str(self.data_dir),
-            "MOSAIK_NETWORK__LISTEN": addresses.pop(number - 1),
+            "MOSAIK_NETWORK__LISTEN": addresses[number - 1],
             "MOSAIK_NETWORK__BOOTSTRAP": ",".join(addresses),
-            "RESERVATIONS_KEY_FILE": str(data / "group.key"),
+            "MOSAIK_GROUP__KEY_FILE": str(data / "group.key"),
         }
 
     def start(self, version: str) -> None:
-        """Start the module `version`, which is "v1" or "v2"."""
-        command = [sys.executable, "-m", "uvicorn", f"{version}:app", f"--port={self.port}"]
+        """Start the release `version`, which is "v1" or "v2"."""
+        command = [sys.executable, "-m", "uvicorn", "operated:app", f"--port={self.port}"]
         command.append("--log-level=warning")
-        self.process = subprocess.Popen(command, cwd=HERE, env=os.environ | self.environ)
+        self.process = subprocess.Popen(
+            command, cwd=self.data_dir.parent / version, env=os.environ | self.environ
+        )
 
     def wait_ready(self) -> None:
         """Wait until the node has caught up with the leader. Raise `RuntimeError` if it cannot."""
@@ -65,14 +67,28 @@ class Node:
         self.wait_ready()
 
 
+def write_releases(data: Path) -> None:
+    """Put the code of each release into the directories `v1` and `v2`."""
+    for version in ("v1", "v2"):
+        (data / version).mkdir()
+        for name in ("shop.py", "api.py", "tests/operated.py"):
+            shutil.copy(HERE / name, data / version)
+    if shutil.which("git") is None:
+        pytest.skip("git is needed to apply the patch of release 2")
+    environ = {"PATH": os.environ["PATH"], "GIT_CEILING_DIRECTORIES": str(data)}
+    subprocess.run(
+        ["git", "apply", HERE / "release-2.patch"], cwd=data / "v2", env=environ, check=True
+    )
+
+
 @contextmanager
-def three_nodes(
-    data: Path, versions: Sequence[str], ports: Sequence[int] = PORTS
-) -> Generator[list[Node]]:
-    """Run one node for each of three versions, with their files in the absolute path `data`."""
-    data.mkdir(exist_ok=True)
-    if not (data / "group.key").exists():
-        GroupKey.generate().write_file(data / "group.key")
+def three_nodes(data: Path, versions: Sequence[str], ports: Sequence[int]) -> Generator[list[Node]]:
+    """Run one node for each of three versions, with their files in the absolute path `data`.
+
+    `ports` has their HTTP ports, and then their ports for mosaik.
+    """
+    write_releases(data)
+    GroupKey.generate().write_file(data / "group.key")
     nodes = [Node(data, number, ports) for number in (1, 2, 3)]
     for node, version in zip(nodes, versions, strict=True):
         node.start(version)
@@ -84,20 +100,3 @@ def three_nodes(
         for node in nodes:
             node.process.kill()  # Everything that was confirmed is on disk.
             node.process.wait()
-
-
-def main(version: str = "v1") -> None:
-    """Start all nodes with one version, and restart a node for each line of input."""
-    with three_nodes(Path("data").absolute(), [version] * 3) as nodes:
-        print("ready:", *(node.url for node in nodes))
-        while True:
-            if step := re.fullmatch(r"([123]) (v[12])", input("node and version, such as 1 v2> ")):
-                try:
-                    nodes[int(step[1]) - 1].restart(step[2])
-                except RuntimeError as error:
-                    print(error)
-
-
-if __name__ == "__main__":
-    with suppress(KeyboardInterrupt, EOFError):
-        main(*sys.argv[1:2])

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import httpx
-from cluster import Node
+from nodes import Node
 
 #: No keep-alive, so that no request is sent on a connection to a process that has since stopped.
 http = httpx.Client(timeout=60, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
@@ -19,8 +19,24 @@ def status(node: Node) -> Any:
     return http.get(f"{node.url}/status").json()
 
 
-def listing(node: Node) -> Any:
-    return http.get(f"{node.url}/reservations").raise_for_status().json()
+def leader_first(nodes: list[Node]) -> list[Node]:
+    return sorted(nodes, key=lambda node: status(node)["role"] != "leader")
+
+
+def place(url: str, item: str, key: str = "", **more: str) -> httpx.Response:
+    headers = {"Idempotency-Key": key or item}
+    return http.post(f"{url}/customers/ann/orders", json={"item": item, **more}, headers=headers)
+
+
+def listing(url: str) -> dict[int, str]:
+    """Read all pages, and return the item of each order."""
+    items: dict[int, str] = {}
+    after: int | None = 0
+    while after is not None:
+        page = http.get(f"{url}/customers/ann/orders?after={after}").raise_for_status().json()
+        items |= {order["number"]: order["item"] for order in page["orders"]}
+        after = page["after"]
+    return items
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -31,26 +47,26 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 
 class Load:
-    """One client per node. It reserves new seats, and now and then reads its reservation back."""
+    """One client per node. It orders new items, and now and then reads its order back."""
 
     def __init__(self, nodes: list[Node]) -> None:
         self.nodes = nodes
         self.confirmed: dict[str, int] = {}
         self.failures: list[str] = []
-        self._seats = itertools.count()
+        self._items = itertools.count()
         self._in_rotation = {node: threading.Lock() for node in nodes}
         self._stopped = threading.Event()
 
     def _run_client(self, node: Node) -> None:
         while not self._stopped.wait(0.05):
             with self._in_rotation[node]:
-                number = next(self._seats)
-                order = {"seat": f"S{number}", "guest": f"guest {number}"}
+                number = next(self._items)
+                item = f"item-{number}"
                 try:
-                    reply = http.post(f"{node.url}/reservations", json=order).raise_for_status()
-                    self.confirmed[order["seat"]] = reply.json()["number"]
-                    if number % 10 == 0 and reply.json() not in listing(node):
-                        self.failures.append(f"{node.url} does not list {order}")
+                    reply = place(node.url, item).raise_for_status()
+                    self.confirmed[item] = reply.json()["number"]
+                    if number % 10 == 0 and item not in listing(node.url).values():
+                        self.failures.append(f"{node.url} does not list {item}")
                 except httpx.HTTPStatusError as error:
                     self.failures.append(f"{error.request}: {error.response.text}")
                 except httpx.TransportError as error:
@@ -72,7 +88,7 @@ class Load:
         return self._in_rotation[node]
 
     def advance(self, count: int = 15) -> None:
-        """Wait for `count` more reservations."""
+        """Wait for `count` more orders."""
         target = len(self.confirmed) + count
         wait_until(lambda: self.failures or len(self.confirmed) >= target)
         assert not self.failures
@@ -86,8 +102,8 @@ class Load:
         """After the load: no request failed, and each node holds exactly what was confirmed."""
         assert not self.failures
         assert sorted(self.confirmed.values()) == list(range(1, len(self.confirmed) + 1))
-        first, *others = map(listing, self.nodes)
+        first, *others = (listing(node.url) for node in self.nodes)
         assert others == [first, first]
-        assert {each["seat"]: each["number"] for each in first} == self.confirmed
+        assert first == {number: item for item, number in self.confirmed.items()}
         for report in map(status, self.nodes):
             assert (report["machine_version"], report["diverged"]) == (version, {})

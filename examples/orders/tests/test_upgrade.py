@@ -1,15 +1,19 @@
 """The service is upgraded and rolled back as real processes, under load over HTTP."""
 
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import httpx
 import pytest
-from cluster import Node, three_nodes
-from load import Load, http, status, wait_until
+from load import Load, http, leader_first, place, status, wait_until
+from nodes import HERE, Node, three_nodes, write_releases
 
 from mosaik.testing import free_ports
 from mosaik.testing.faults import DiskFaults, write_faults
+
+pytestmark = pytest.mark.usefixtures("warehouse")
 
 
 @pytest.fixture(autouse=True)
@@ -17,16 +21,8 @@ def frequent_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MOSAIK_SNAPSHOTS__ENTRIES", "10")
 
 
-def leader_first(nodes: list[Node]) -> list[Node]:
-    return sorted(nodes, key=lambda node: status(node)["role"] != "leader")
-
-
 def upgrade(node: Node) -> httpx.Response:
     return http.post(f"{node.url}/upgrade")
-
-
-def reserve(node: Node, seat: str, guest: str, **more: str) -> httpx.Response:
-    return http.post(f"{node.url}/reservations", json={"seat": seat, "guest": guest, **more})
 
 
 def snapshot_index(node: Node) -> int:
@@ -42,16 +38,14 @@ def test_rolling_upgrade_under_load_fails_no_request(tmp_path: Path) -> None:
             while old:  # Restarting the leader is the hardest case for the requests in flight.
                 old = leader_first(old)
                 load.deploy(old.pop(0), "v2")
-            assert reserve(nodes[0], "A1", "ann", note="aisle").status_code == 422
+            assert place(nodes[0].url, "tea", note="gift").status_code == 503
             assert upgrade(leader_first(nodes)[0]).json() == 2
             load.advance()
         load.assert_all_stored_once(version=2)
 
-        # The migration has counted the seat that guest 0 reserved under version 1.
-        replies = [reserve(nodes[n % 3], f"A{n}", "guest 0", note="aisle") for n in range(4)]
-        assert [reply.status_code for reply in replies] == [201, 201, 201, 409]
-        assert http.delete(f"{nodes[1].url}/reservations/A0").json()["note"] == "aisle"
-        assert reserve(nodes[2], "A3", "guest 0").status_code == 201
+        # The migration has counted the order of version 1.
+        assert place(nodes[0].url, "item-0", key="again", note="gift").json()["note"] == "gift"
+        assert http.get(f"{nodes[1].url}/items/item-0/sold").json() == 2
 
 
 def test_rollback_halfway_restores_snapshots_of_the_new_code(tmp_path: Path) -> None:
@@ -60,8 +54,8 @@ def test_rollback_halfway_restores_snapshots_of_the_new_code(tmp_path: Path) -> 
         with load.running():
             load.advance()
             load.deploy(nodes[1], "v2")
-            assert upgrade(nodes[0]).status_code == 409
-            assert http.delete(f"{nodes[0].url}/reservations/S0").status_code == 422
+            assert upgrade(nodes[0]).status_code == 503
+            assert http.get(f"{nodes[0].url}/items/tea/sold").status_code == 503
             applied = status(nodes[1])["applied"]
             wait_until(lambda: min(map(snapshot_index, upgraded)) > applied)
             for node in upgraded:
@@ -82,8 +76,9 @@ def test_leader_killed_during_activation_loses_nothing(
             leader, *followers = leader_first(nodes)
             with load.drained(leader):
                 # The followers' disks stall, so the leader appends the activation and cannot commit
-                # it. No reservation is in flight, so that the next entry is the activation.
+                # it. No order or task is in flight, so that the next entry is the activation.
                 with load.drained(followers[0]), load.drained(followers[1]):
+                    wait_until(lambda: http.get(f"{leader.url}/backlog").json() == 0)
                     before = status(leader)["last_index"]
                     wait_until(lambda: all(status(node)["applied"] >= before for node in nodes))
                     for node in followers:
@@ -101,3 +96,12 @@ def test_leader_killed_during_activation_loses_nothing(
             assert upgrade(leader_first(nodes)[0]).json() == 2
             load.advance()
         load.assert_all_stored_once(version=2)
+
+
+def test_both_releases_fit_the_schema_of_the_first(tmp_path: Path) -> None:
+    write_releases(tmp_path)
+    check = [sys.executable, "-m", "mosaik", "schema", "check", "shop:Shop"]
+    for version in ("v1", "v2"):
+        subprocess.run(
+            [*check, "--against", HERE / "shop.schema.json"], cwd=tmp_path / version, check=True
+        )
