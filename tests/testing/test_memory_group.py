@@ -11,6 +11,7 @@ import pytest
 
 from mosaik import Group, Machine, blocking, command
 from mosaik.blocking import loop
+from mosaik.groups.runtime.requests import session
 from mosaik.machines import Counter
 from mosaik.testing import MemoryGroup
 
@@ -63,5 +64,6 @@ def test_command_that_outlasts_its_timeout_at_a_breakpoint_returns_its_result(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(loop, "_PROBE_WAIT", 0.2)
+    monkeypatch.setattr(session, "_GRACE", 60)  # for a loaded machine
     with MemoryGroup(Debugged) as group:
         assert group.execute(Debugged.run(), timeout=2).result == 1

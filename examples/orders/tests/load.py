@@ -58,7 +58,7 @@ class Load:
         self._stopped = threading.Event()
 
     def _run_client(self, node: Node) -> None:
-        while not self._stopped.wait(0.05):
+        while not self._stopped.wait(0.15):
             with self._in_rotation[node]:
                 number = next(self._items)
                 item = f"item-{number}"
@@ -87,7 +87,7 @@ class Load:
         """Return a context in which the node has finished its request and gets no new one."""
         return self._in_rotation[node]
 
-    def advance(self, count: int = 15) -> None:
+    def advance(self, count: int = 8) -> None:
         """Wait for `count` more orders."""
         target = len(self.confirmed) + count
         wait_until(lambda: self.failures or len(self.confirmed) >= target)

@@ -24,7 +24,7 @@ def gunicorn(node: Node) -> Generator[str]:
     environ = os.environ | node.environ | {"DJANGO_SETTINGS_MODULE": "django_site"}
     with socket.create_server(("127.0.0.1", 0)) as listener:
         command = [sys.executable, "-m", "gunicorn", "django.core.wsgi:get_wsgi_application()"]
-        command += ["--workers=2", f"--bind=fd://{listener.fileno()}"]
+        command += ["--workers=2", "--preload", f"--bind=fd://{listener.fileno()}"]
         with subprocess.Popen(
             command, cwd=HERE, env=environ, pass_fds=[listener.fileno()]
         ) as server:

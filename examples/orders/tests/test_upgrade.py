@@ -30,11 +30,26 @@ def snapshot_index(node: Node) -> int:
     return index
 
 
-def test_rolling_upgrade_under_load_fails_no_request(tmp_path: Path) -> None:
-    with three_nodes(tmp_path, ["v1", "v1", "v1"], free_ports(6)) as nodes:
+def upgrade_halfway_and_roll_back(load: Load) -> None:
+    """The old code must restore the snapshots of the new code."""
+    nodes, upgraded = load.nodes, load.nodes[:2]
+    load.deploy(nodes[1], "v2")
+    assert upgrade(nodes[0]).status_code == 503
+    assert http.get(f"{nodes[0].url}/items/tea/sold").status_code == 503
+    applied = status(nodes[1])["applied"]
+    wait_until(lambda: min(map(snapshot_index, upgraded)) > applied)
+    for node in upgraded:
+        assert status(node)["log"]["pruned_index"] > 0, "only the snapshot has the state"
+        load.deploy(node, "v1")
+    assert [status(node)["machine_version"] for node in nodes] == [1, 1, 1]
+
+
+def test_rollback_and_rolling_upgrade_under_load_fail_no_request(tmp_path: Path) -> None:
+    with three_nodes(tmp_path, ["v2", "v1", "v1"], free_ports(6)) as nodes:
         load, old = Load(nodes), list(nodes)
         with load.running():
             load.advance()
+            upgrade_halfway_and_roll_back(load)
             while old:  # Restarting the leader is the hardest case for the requests in flight.
                 old = leader_first(old)
                 load.deploy(old.pop(0), "v2")
@@ -46,22 +61,6 @@ def test_rolling_upgrade_under_load_fails_no_request(tmp_path: Path) -> None:
         # The migration has counted the order of version 1.
         assert place(nodes[0].url, "item-0", key="again", note="gift").json()["note"] == "gift"
         assert http.get(f"{nodes[1].url}/items/item-0/sold").json() == 2
-
-
-def test_rollback_halfway_restores_snapshots_of_the_new_code(tmp_path: Path) -> None:
-    with three_nodes(tmp_path, ["v2", "v1", "v1"], free_ports(6)) as nodes:
-        load, upgraded = Load(nodes), nodes[:2]
-        with load.running():
-            load.advance()
-            load.deploy(nodes[1], "v2")
-            assert upgrade(nodes[0]).status_code == 503
-            assert http.get(f"{nodes[0].url}/items/tea/sold").status_code == 503
-            applied = status(nodes[1])["applied"]
-            wait_until(lambda: min(map(snapshot_index, upgraded)) > applied)
-            for node in upgraded:
-                assert status(node)["log"]["pruned_index"] > 0, "only the snapshot has the state"
-                load.deploy(node, "v1")
-        load.assert_all_stored_once(version=1)
 
 
 def test_leader_killed_during_activation_loses_nothing(
