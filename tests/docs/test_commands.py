@@ -23,7 +23,7 @@ SHOWN = re.compile(
 
 def require_commands(line: str) -> None:
     """Check each alternative of a line such as `mosaik log inspect|dump URL`."""
-    line = line.partition(" > ")[0]  # drop a shell redirection
+    line = line.partition(" > ")[0].removesuffix(" &")  # drop what the shell reads
     for words in product(*(word.split("|") for word in shlex.split(line)[1:])):
         require_command(line, list(words))
 
