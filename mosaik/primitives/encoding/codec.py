@@ -446,6 +446,14 @@ class Codec(Generic[T]):
         convert = self._without_zones if keep_unset else self._to_canonical
         if (convert := self._to_wire if keep_zones else convert) is not None:
             value = convert(value)
+        try:
+            return self._encode_sorted(value, keep_zones=keep_zones)
+        except OverflowError as error:
+            raise CodecError(
+                f"a value is out of range ({error}); a datetime must be within the years 1 to 9999 in UTC"
+            ) from error
+
+    def _encode_sorted(self, value: T, *, keep_zones: bool) -> bytes:
         if keep_zones and self._may_lack_fields:
             return encode_canonical(value, self._encoder.encode, with_all_fields)
         if self._ordered is None:

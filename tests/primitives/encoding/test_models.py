@@ -228,3 +228,8 @@ def test_codec_imports_neither_pydantic_nor_attrs() -> None:
         "assert not {'pydantic', 'attr'} & set(sys.modules)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_canonical_form_of_a_time_before_the_year_one_is_a_typed_error() -> None:
+    with pytest.raises(CodecError, match="years 1 to 9999"):
+        Codec[Any](Any).encode_canonical([datetime.fromisoformat("0001-01-01T00:00:00+05:00")])
