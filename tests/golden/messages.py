@@ -23,6 +23,7 @@ from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects
+from mosaik.machines.machine.tasks.store import TaskState
 from mosaik.machines.values import classes
 from mosaik.primitives.encoding.codec import Codec
 from mosaik.storage.store.format.metadata import RecordCodec
@@ -64,6 +65,7 @@ def codecs() -> dict[str, Codec[Any]]:
             found[f"{type(machine).__name__}.{part}"] = Codec(getattr(machine, f"{part}_type"))
     found["KeyValue.result"] = Codec(KeyValue().result_type)
     found["effects"] = Codec(CommandEffects)
+    found["task"] = Codec(TaskState)
     found["class in a value"] = Codec(classes.Header)
     found["operator.status"] = Codec(GroupReport)
     found["operator.snapshot"] = Codec(SnapshotReport)

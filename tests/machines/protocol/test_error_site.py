@@ -79,7 +79,7 @@ async def test_client_gets_frames_only_with_the_group_key(has_key: bool) -> None
     async with member(Shop()) as node, node.client(Shop(), key=KEY if has_key else OPS) as client:
         batch = await error_of(client.execute_many([Shop.buy("a"), Shop.buy("b")]))
         assert isinstance(batch, BatchRejected)
-        calls = [
+        calls: list[Awaitable[object]] = [
             client.execute(Shop.buy("a")),
             client.execute(Shop.buy("a"), idempotency_key="k"),
             *(client.query(Shop.price(kind)) for kind in ("", "slow", "unprintable")),
