@@ -1,5 +1,6 @@
 """A member that lives as long as an ASGI application."""
 
+import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
@@ -64,11 +65,30 @@ class EmbeddedMember(Generic[C, Q, R]):
     async def lifespan(self, _app: object = None, /) -> AsyncGenerator[None]:
         """Run the node within this context. It does not wait for a leader, because each call does.
 
-        The errors are those of `Network.start` and `Network.join`.
+        While a group that a test has assigned is open, it starts no node and reads no file.
+
+        The errors are those of `Network.start` and `Network.join`, and `ConfigError` if the assigned
+        group belongs to another event loop.
         """
+        if _is_in_use(self._group):
+            yield
+            return
         path = self._config or os.environ.get(PATH_VARIABLE) or "mosaik.toml"
         async with (
             Network.from_config(path) as network,
             network.join(machine=self._machine()) as self._group,
         ):
             yield
+
+
+def _is_in_use(group: object) -> bool:
+    """Return True for an open group, and refuse one that handlers on this event loop cannot call."""
+    if group is None or (isinstance(group, Group) and not group._open):  # pyright: ignore[reportPrivateUsage]
+        return False
+    if isinstance(group, Group) and group._loop is asyncio.get_running_loop():  # pyright: ignore[reportPrivateUsage]
+        return True
+    raise ConfigError(
+        "member.group is no Group of the application's event loop, as under TestClient. In an async "
+        "test, write `async with MemoryGroup(YourMachine) as member.group`, and send the requests "
+        "with httpx.AsyncClient(transport=httpx.ASGITransport(app))"
+    )

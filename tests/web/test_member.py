@@ -1,5 +1,6 @@
 """`EmbeddedMember`, and the response to a bug in its machine."""
 
+import asyncio
 import shutil
 from pathlib import Path
 
@@ -37,6 +38,23 @@ async def test_second_lifespan_keeps_the_data(
     for total in (1, 2):
         async with member.lifespan():
             assert (await member.group.execute(Buggy.add(1), timeout=60)).result == total
+
+
+@pytest.mark.real_time
+async def test_lifespan_never_replaces_the_group_of_a_test(tmp_path: Path) -> None:
+    member = EmbeddedMember(Buggy, tmp_path / "real.toml")
+
+    async def serve() -> None:
+        async with member.lifespan():
+            await member.group.execute(Buggy.add(1))
+
+    async with MemoryGroup(Buggy) as member.group:
+        await serve()
+        with pytest.raises(ConfigError, match="ASGITransport"):
+            await asyncio.to_thread(asyncio.run, serve())  # as Starlette's `TestClient` does
+        assert (await member.group.execute(Buggy.add(1))).result == 2
+    with pytest.raises(ConfigError, match=r"real\.toml"):
+        await serve()
 
 
 async def test_bug_goes_to_the_log_and_not_into_the_response(
