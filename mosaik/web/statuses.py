@@ -28,6 +28,7 @@ class HttpError:
         return {"Retry-After": "1"} if self.status == 503 and self.is_retry_safe else {}
 
 
+_INTERNAL: Final = HttpError(500, False, "internal error")
 _UNAVAILABLE: Final = HttpError(503, True, "the service is unavailable; try again")
 _UNKNOWN: Final = HttpError(
     503, False, "the request may have taken effect; repeat it only with the same idempotency key"
@@ -44,7 +45,7 @@ _ANSWERS: Final[dict[type, HttpError]] = {
     errors.LockUnavailable: HttpError(409, True, "the resource is locked"),
     errors.Compacted: HttpError(410, True, "these events are no longer kept"),
     errors.NotRetained: HttpError(410, True, "this state is no longer kept"),
-    # These two do not tell an argument from a result.
+    # These two do not always tell an argument from a result.
     errors.FrameTooLarge: HttpError(413, False, "a value is too large"),
     errors.CodecError: HttpError(422, False, "a value has the wrong type or is out of range"),
     errors.CommandFailed: HttpError(500, True, "internal error; the request had no effect"),
@@ -80,8 +81,11 @@ def http_error(error: Exception) -> HttpError:
     | 503 | `VersionNotInForce`, `DialError` | `LeaseLost`, `StreamClosed`, any other `NetworkError` |
 
     Your subclass of `Rejected` can choose its status with an attribute, such as `http_status = 404`.
+    A `CodecError` whose cause is a `RemoteTraceback` is a bug of a query or its result, and gives 500.
     """
+    if isinstance(error, errors.CodecError) and isinstance(error.__cause__, errors.RemoteTraceback):
+        return _INTERNAL
     answer = next((_ANSWERS[cls] for cls in type(error).__mro__ if cls in _ANSWERS), None)
     if isinstance(error, errors.Rejected) and (answer is None or hasattr(error, "http_status")):
         return HttpError(getattr(error, "http_status", 409), True, str(error))
-    return answer or HttpError(500, False, "internal error")
+    return answer or _INTERNAL

@@ -1,13 +1,15 @@
 """The HTTP status of each error."""
 
 import re
+from typing import Any
 
 import pytest
 
-from mosaik import errors
+from mosaik import Machine, errors, query
 from mosaik.machines import Counter
 from mosaik.testing import MemoryGroup
 from mosaik.web import HttpError, http_error
+from tests.client.member import member
 
 #: A new class of error fails the test until it is listed here.
 EXPECTED = {
@@ -75,3 +77,19 @@ async def test_overlong_idempotency_key_is_a_bad_request() -> None:
         with pytest.raises(errors.ConfigError) as raised:
             await group.execute(Counter.Increment(1), idempotency_key="k" * 1025)
     assert http_error(raised.value).status == 400
+
+
+class Ranges(Machine, name="ranges"):
+    @query
+    def below(self, stop: int) -> Any:
+        return range(stop)
+
+
+@pytest.mark.parametrize(("stop", "status"), [(2**70, 422), (3, 500)])
+async def test_request_is_blamed_for_its_argument_but_not_for_the_result(
+    stop: int, status: int
+) -> None:
+    async with member(Ranges()) as node, node.client(Ranges()) as client:
+        with pytest.raises(errors.CodecError) as raised:
+            await client.query(Ranges.below(stop))
+    assert http_error(raised.value).status == status
