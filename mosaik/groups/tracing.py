@@ -74,7 +74,8 @@ def trace_call(
 
 
 def _end_call(span: Span, pending: asyncio.Future[Any]) -> None:
-    error = asyncio.CancelledError() if pending.cancelled() else pending.exception()
+    # After `exception()`, asyncio would no longer log the error of a call that nobody awaits.
+    error = asyncio.CancelledError() if pending.cancelled() else pending._exception  # pyright: ignore[reportPrivateUsage]
     if isinstance(error, Rejected):  # The machine has answered as it should.
         span.set("db.response.status_code", type(error).__name__)
         error = None

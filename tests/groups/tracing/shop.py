@@ -1,6 +1,7 @@
 """A machine with a task and timers, and the spans of its process."""
 
 import asyncio
+import logging
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
 
@@ -76,6 +77,7 @@ class Shop(Machine, name="shop", tasks=[charge]):
 
     @command
     def fail(self, is_bug: bool) -> None:
+        logging.getLogger("shop").warning("about to fail")
         raise KeyError("private") if is_bug else Rejected("private")
 
     @query

@@ -1,6 +1,8 @@
 """The spans of calls, commands, tasks and timers, and what tracing must leave as it is."""
 
 import asyncio
+import gc
+import logging
 import subprocess
 import sys
 from pathlib import Path
@@ -166,6 +168,38 @@ async def test_bug_is_error_of_span_and_rejection_is_not(nodes: Nodes) -> None:
     errors = [(it.attributes or {})["error.type"] for it in spans if not it.status.is_ok]
     assert errors == ["KeyError", "CommandFailed"]
     assert not any("private" in it.to_json() for it in spans)
+
+
+async def test_log_records_of_a_command_belong_to_its_trace(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await nodes.form(Shop(), Shop())
+    _, follower = await nodes.by_role()
+    traces: dict[str, int] = {}
+
+    def emit(record: logging.LogRecord) -> None:
+        if "fail" in record.getMessage():
+            traces[record.name] = trace.get_current_span().get_span_context().trace_id
+
+    monkeypatch.setattr(caplog.handler, "emit", emit)
+    with span("request") as request, pytest.raises(CommandFailed):
+        await follower.group.execute(Shop.fail(is_bug=True))
+    assert traces == dict.fromkeys(("shop", "mosaik.groups"), request.get_span_context().trace_id)
+
+
+async def test_error_of_a_traced_call_that_nobody_awaits_is_reported(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (node,) = await nodes.form(Shop())
+    report = Mock()
+    monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", report)
+    with span("request"):
+        dropped = node.group.execute(Shop.fail(is_bug=False))
+    await until(dropped.done)
+    del dropped
+    await node.group.execute(Shop.tick())
+    gc.collect()
+    assert Rejected in [type(it.args[0].get("exception")) for it in report.call_args_list]
 
 
 async def test_timer_that_sets_itself_leaves_the_trace(nodes: Nodes) -> None:
