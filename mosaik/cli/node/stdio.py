@@ -29,6 +29,7 @@ from mosaik.errors import ERROR_RESULTS
 from mosaik.groups import Consistency
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines import StateMachine
+from mosaik.machines.protocol.error_site import format_frames
 from mosaik.primitives.encoding.codec import decode_json
 
 if TYPE_CHECKING:
@@ -121,7 +122,13 @@ async def _respond(
             result = {"outcome": b64encode(encoded).decode(), "index": result.log_index}
         report("response", id=request.id, result=result)
     except Exception as error:  # noqa: BLE001 - the application's query, or a result that cannot be encoded
-        report("response", id=request.id, error=f"{type(error).__name__}: {error}")
+        lines = [f"{type(error).__name__}: {error}"]
+        if frames := format_frames(error):
+            lines += [
+                frames,
+                *getattr(error, "__notes__", ()),
+            ]  # A note has the node and the index.
+        report("response", id=request.id, error="\n".join(lines))
 
 
 async def _perform(

@@ -46,6 +46,10 @@ class Book(Machine, name="book"):
     def numbers(self) -> Any:
         return range(3)
 
+    @query
+    def share(self, guests: int) -> int:
+        return 4 // guests
+
 
 @pytest.mark.real_time
 async def test_node_returns_exactly_what_a_client_can_get(tmp_path: Path) -> None:
@@ -64,6 +68,8 @@ async def test_node_returns_exactly_what_a_client_can_get(tmp_path: Path) -> Non
         assert caught.value.args == (Page[int](items=[2]),)
         with pytest.raises(RequestFailed, match="cannot be sent to a client"):
             await node.query(Book.numbers())
+        with pytest.raises(RequestFailed, match=r"(?s)return 4 // guests.*at log index \d+"):
+            await node.query(Book.share(0))
 
 
 def test_reader_needs_the_machine_only_for_its_classes() -> None:
