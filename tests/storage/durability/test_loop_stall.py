@@ -29,6 +29,7 @@ def stall(backend: str, directory: Path, where: str = "thread", bug: str = "") -
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 def test_slow_sync_does_not_stall_event_loop(durable_backend: str, tmp_path: Path) -> None:
     # A busy machine causes occasional stalls, but a sync that holds the GIL causes one in every
     # run.
