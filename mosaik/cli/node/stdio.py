@@ -124,10 +124,8 @@ async def _respond(
     except Exception as error:  # noqa: BLE001 - the application's query, or a result that cannot be encoded
         lines = [f"{type(error).__name__}: {error}"]
         if frames := format_frames(error):
-            lines += [
-                frames,
-                *getattr(error, "__notes__", ()),
-            ]  # A note has the node and the index.
+            # A note has the node and the index.
+            lines += [frames, *getattr(error, "__notes__", ())]
         report("response", id=request.id, error="\n".join(lines))
 
 
