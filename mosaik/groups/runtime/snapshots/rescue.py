@@ -54,7 +54,10 @@ def needs_rescue(cause: BaseException | None, applier: Applier, log: GroupLog[An
         return log.suspect is not None and log.last_id.index < applier.applied
     if isinstance(cause, CorruptEntry):
         return cause.index <= applier.applied
-    return isinstance(cause, ClusterLost | UnexpectedStore)
+    if isinstance(cause, UnexpectedStore):
+        # Local files may only have been moved or unmounted. Writing would create their directory again.
+        return log.store.remote is not None
+    return isinstance(cause, ClusterLost)
 
 
 async def rescue_state(
