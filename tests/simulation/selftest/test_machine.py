@@ -18,11 +18,14 @@ MACHINE_SEEDS = 3
 @pytest.mark.slow
 def test_correct_code_passes_seeds_with_a_machine() -> None:
     summary = Summary({}, lambda seed: replay_command(seed, scenario_for_seed(seed, machine=True)))
-    for seed in range(MACHINE_SEEDS):
-        summary.add(run_seed(seed, scenario_for_seed(seed, machine=True)))
-    assert summary.passed, "\n".join(summary.lines())
     # So few seeds may miss what happens less than once in each.
     frequent = [name for name, mean in MIN_MACHINE_COVERAGE.items() if mean >= 1]
+    # Even a frequent event can be missing from the first seeds, so further ones run until it occurs.
+    for seed in range(3 * MACHINE_SEEDS):
+        if seed >= MACHINE_SEEDS and all(summary.counts[name] for name in frequent):
+            break
+        summary.add(run_seed(seed, scenario_for_seed(seed, machine=True)))
+    assert summary.passed, "\n".join(summary.lines())
     assert [name for name in frequent if not summary.counts[name]] == []
 
 
