@@ -163,6 +163,7 @@ class ConsensusSection(_Overrides, frozen=True, kw_only=True):
     max_voters: int | None = None
     max_idempotency_keys: int | None = None
     idempotency_period: float | None = None
+    read_lease: float | None = None
     dead_voter_timeout: float | None = None
     on_state_loss: Literal["block", "reset"] | None = None
     leadership: Literal["normal", "reluctant", "observer"] | None = None

@@ -196,9 +196,10 @@ def reconfigured_settings(
 
 
 def kept_settings(configuration: Configuration | None) -> GroupSettings | None:
-    """Return the settings if a new cluster keeps them: if reconfigured, or with key limits."""
+    """Return the settings if a new cluster keeps them: if reconfigured, or with key limits or leases."""
     settings = configuration.settings if configuration is not None else None
-    return settings if settings is not None and (settings.timeouts or settings.key_limits) else None
+    is_kept = settings and (settings.timeouts or settings.key_limits or settings.read_lease)
+    return settings if is_kept else None
 
 
 def restore_log(

@@ -632,7 +632,7 @@ class Group(Generic[C, Q, R]):
 
         It takes ``heartbeat_interval``, ``heartbeat_jitter``, ``max_missed_heartbeats``,
         ``election_timeout``, ``election_timeout_jitter``, ``forward_timeout``, ``query_timeout``,
-        ``max_voters``, ``max_idempotency_keys`` and ``idempotency_period``,
+        ``max_voters``, ``max_idempotency_keys``, ``idempotency_period`` and ``read_lease``,
         as `ConsensusConfig` does. One that is omitted keeps its value. The change
         survives restarts and reaches members that are offline or join later. The group id stays, so
         every node must keep declaring the original values.
@@ -643,6 +643,7 @@ class Group(Generic[C, Q, R]):
         Raises:
             ConfigError: The resulting values are invalid as a whole, ``max_voters`` is below the
                 number of voters, or ``election_timeout`` is below 0.1 s and below the declared value.
+            VersionNotInForce: ``read_lease`` is turned on before every member runs mosaik 0.11.
             OutcomeUnknown: No leader committed the change in time. Repeating the call is safe.
         """
         self._require_writable()

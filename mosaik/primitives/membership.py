@@ -100,18 +100,42 @@ class KeyLimits(msgspec.Struct, frozen=True, array_like=True):
 DEFAULT_KEY_LIMITS: Final = KeyLimits(500_000, 24 * 60 * 60 * 1000)
 
 
+#: The longest read lease in seconds. Every election stops the group's commits for one lease.
+MAX_READ_LEASE: Final = 2
+#: Above every valid ``max_voters``; see `GroupSettings`.
+_LEASE_UNIT: Final = 1_000_000
+
+
 class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The settings that all members must agree on and that are not part of the group id.
 
     The leader promotes no learner beyond `max_voters`. With `reset_on_state_loss`, a volatile group whose
     majority lost its log bootstraps again instead of blocking. `timeouts` is None until first reconfigured.
     `key_limits` is None for the defaults.
+
+    `read_lease` shares the field of `max_voters`, whose millions are the lease's milliseconds plus one.
+    mosaik 0.10 would skip a new field, and lead without waiting for the leases. At a `max_voters` out of
+    range it stops, as soon as the configuration is in its log or snapshot.
     """
 
-    max_voters: Annotated[int, msgspec.Meta(ge=1)]
+    voters_and_lease: Annotated[int, msgspec.Meta(ge=1)]
     reset_on_state_loss: bool
     timeouts: Timeouts | None = None
     key_limits: KeyLimits | None = None
+
+    @property
+    def max_voters(self) -> int:
+        return self.voters_and_lease % _LEASE_UNIT
+
+    @property
+    def read_lease(self) -> float | None:
+        """The seconds of a read lease: 0 if leases were turned off, and None if they were never on."""
+        units = self.voters_and_lease // _LEASE_UNIT
+        return (units - 1) / 1000 if units else None
+
+    def with_read_lease(self, seconds: float | None) -> GroupSettings:
+        units = 0 if seconds is None else round(seconds * 1000) + 1
+        return msgspec.structs.replace(self, voters_and_lease=self.max_voters + units * _LEASE_UNIT)
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
@@ -135,6 +159,11 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """
         voters = (member for member in self.members if member.role is Role.VOTER)
         return not self.volatile and any(not voter.volatile for voter in voters)
+
+    @cached_property
+    def read_lease(self) -> float:
+        """The seconds of a read lease; 0 if leases are off."""
+        return (self.settings.read_lease if self.settings is not None else None) or 0.0
 
     def find(self, replica: Replica) -> Member | None:
         for member in self.members:

@@ -172,7 +172,7 @@ def test_missing_file_blames_the_working_directory_only_if_the_path_is_relative(
 def test_every_consensus_parameter_can_be_set() -> None:
     settable = {field.name for field in msgspec.structs.fields(ConsensusSection)}
     assert settable == {field.name for field in fields(ConsensusConfig)}
-    limits = {"max_voters", "max_idempotency_keys", "idempotency_period"}
+    limits = {"max_voters", "max_idempotency_keys", "idempotency_period", "read_lease"}
     assert {*Timeouts.__struct_fields__, *limits} == set(SETTINGS) < settable
 
 

@@ -30,6 +30,7 @@ PART_OWNERS = {
     "leader": "raft/leader.py",
     "proposals": "raft/leader.py",
     "reads": "raft/read_index.py",
+    "leases": "raft/lease.py",
     "transfer": "raft/transfer.py",
     "readiness": "raft/readiness.py",
     "compaction": "raft/snapshot.py",

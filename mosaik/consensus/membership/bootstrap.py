@@ -160,9 +160,10 @@ def _rank_key(member: Member) -> tuple[int, bytes]:
 def _initial_settings(core: Core) -> GroupSettings:
     """Return the proposer's own settings, with room for every voter that a peer expects."""
     max_voters = max(core.parameters.max_voters, _expected_voters(core))
-    return GroupSettings(
-        max_voters, core.parameters.reset_on_state_loss, key_limits=core.parameters.key_limits
-    )
+    own = core.parameters
+    settings = GroupSettings(max_voters, own.reset_on_state_loss, key_limits=own.key_limits)
+    has_leases = own.read_lease and core.bootstrap.gate.allows_leases
+    return settings.with_read_lease(own.read_lease) if has_leases else settings
 
 
 def _may_cluster_exist(core: Core) -> bool:

@@ -19,7 +19,7 @@ goodbye only shortens a wait. The removal passes the same checks as any other, s
 
 The settings are part of the configuration. Like the members, they take effect when their entry is appended,
 return to the previous values if it is truncated, and are kept by snapshots. No safety property depends on a
-timeout, so members may disagree about them for a while.
+timeout, so members may disagree about them for a while. For the read lease, see `raft.lease`.
 
 A change of the settings is a compare-and-swap. It names the configuration that it was validated against, and
 the leader ignores it unless that is still the newest one. Concurrent changes therefore cannot combine into
@@ -86,6 +86,8 @@ def propose(
     core: Core, configuration: Configuration, settings: GroupSettings | None = None
 ) -> None:
     """Append a configuration, which takes effect at once. By default, it keeps the current settings."""
+    if settings and settings.read_lease is None and core.settings.read_lease is not None:
+        settings = settings.with_read_lease(0.0)  # mosaik 0.10 would not wait for the last leases.
     configuration = replace(configuration, settings=settings or core.settings)
     core.append(EntryKind.CONFIG, [configuration_codec.encode(configuration)])
     leader.track_members(core)

@@ -4,6 +4,7 @@
 * `leader` and `follower`: client commands, the two sides of AppendEntries, and the commit rule (§3.5, §3.6).
 * `snapshot`: log compaction and the installation of snapshots (§5.1).
 * `read_index`: linearizable reads (§6.4).
+* `lease`: linearizable reads without a message, which depend on clocks.
 * `transfer`: leadership transfer (§3.10).
 * `readiness`: when a replica has caught up.
 

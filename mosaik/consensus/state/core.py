@@ -52,6 +52,7 @@ from mosaik.consensus.state.faults import (
     StateLossState,
     SyncFailureState,
 )
+from mosaik.consensus.state.leases import LeaseState
 from mosaik.consensus.state.log import Log
 from mosaik.consensus.state.log_summary import LogSummary
 from mosaik.consensus.state.log_time import LogClock
@@ -138,7 +139,7 @@ class Core:
         self._declared = self.parameters = parameters
         self.timeouts: Timeouts | None = None
         self.rng = rng
-        self.now = now
+        self.now = self.lease_now = now
         self.wall_ms = 0
         self.clock = LogClock(now, report_lifetime=2 * parameters.election_timeout)
         self.effects = Effects()
@@ -188,6 +189,7 @@ class Core:
         self.leader = LeaderState(elected_at=now)
         self.proposals = ProposalState()
         self.reads = ReadState()
+        self.leases = LeaseState()
         self.transfer = TransferState()
         self.readiness = ReadinessState()
         self.compaction = CompactionState()
@@ -443,6 +445,7 @@ class Core:
     def _forget_leader_match(self) -> None:
         self.follower.on_leader_change()
         self.readiness.on_leader_change()
+        self.leases.on_leader_change()
 
     def set_timeouts(self, timeouts: Timeouts | None) -> None:
         """Use these timeouts from now on; None means the declared ones."""
@@ -643,8 +646,8 @@ class Core:
 
     # -- steps and writes ---------------------------------------------------------------------------
 
-    def begin_step(self, now: float, wall_ms: int) -> None:
-        self.now = now
+    def begin_step(self, now: float, wall_ms: int, lease_now: float) -> None:
+        self.now, self.lease_now = now, lease_now
         self.wall_ms = max(0, wall_ms)
         self.clock.tick(now, self.wall_ms)
 

@@ -41,7 +41,7 @@ from mosaik.discovery import BootstrapStatus
 from mosaik.errors import GroupMismatch, InvalidTicket, StorageMismatch
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.mesh import Mesh
-from mosaik.groups.config import GroupConfig, Observer
+from mosaik.groups.config import SETTINGS, GroupConfig, Observer
 from mosaik.primitives.ids import PeerId, short
 from mosaik.primitives.membership import GroupSettings
 from mosaik.storage import LogIdentity
@@ -268,11 +268,18 @@ class BootstrapGuard:
     def _compare_settings(self, settings: GroupSettings) -> None:
         consensus = self._config.consensus
         recorded = consensus.with_settings(settings)
-        for name in ("max_voters", "on_state_loss", "max_idempotency_keys", "idempotency_period"):
+        for name in (
+            "max_voters",
+            "on_state_loss",
+            "max_idempotency_keys",
+            "idempotency_period",
+            "read_lease",
+        ):
             value = getattr(recorded, name)
             if (own := getattr(consensus, name)) != value:
                 text = f"{name} is {own!r} on this node and {value!r} in the group's log; using {value!r}"
-                self._warn_once(name, text)
+                remedy = ". `reconfigure` changes it" if name in SETTINGS else ""
+                self._warn_once(name, text + remedy)
 
     def _warn_once(self, topic: str, text: str) -> None:
         if topic not in self._logged:

@@ -71,7 +71,7 @@ def two_voters_are_removed_at_once(patch: pytest.MonkeyPatch) -> None:
 
 def _reads_at_once(core: Core) -> None:
     waiting, core.reads.queued = core.reads.queued, []
-    for token, origin in waiting:
+    for token, origin, _ in waiting:
         if origin is None:
             core.respond(ReadReady(token, core.commit_index))
         else:

@@ -82,7 +82,7 @@ class ScriptedCore:
     def can_wait(self, inputs: Sequence[Input]) -> bool:
         return self.lets_inputs_wait
 
-    def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
+    def step(self, inputs: Sequence[Input], now: float, wall_ms: int, lease_now: float) -> Effects:
         effects = Effects(deadline=now + 3600)
         if self.then is not None:
             then, self.then = self.then, None

@@ -16,7 +16,9 @@ def counter() -> Counter:
     def start_queued(core: Core) -> None:
         if core.reads.queued and leader.has_committed_in_term(core):
             queued, core.reads.queued = core.reads.queued, []
-            core.reads.pending += [PendingRead(read, 0, core.commit_index) for read in queued]
+            core.reads.pending += [
+                PendingRead(read, 0, core.commit_index, core.lease_now) for read in queued
+            ]
             read_index.release_confirmed(core)
 
     read_index.start_queued = start_queued

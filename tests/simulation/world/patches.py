@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from mosaik._system import clocks
 from mosaik._system.files import read_at
 from mosaik._util.gil import LockSharer
 from mosaik.consensus import Consensus
@@ -92,6 +93,7 @@ def patch_system(
 
     patches: list[tuple[Any, str, Any]] = [
         (time, "monotonic", monotonic),
+        (clocks, "lease_time", monotonic),
         (time, "perf_counter", perf_counter),
         (time, "thread_time", lambda: context.busy_seconds),
         (time, "time_ns", lambda: wall_ms() * 1_000_000),

@@ -188,12 +188,14 @@ class _MonitoredCore(Consensus):
         node.cluster_id, node.commit = node.store.hard_state.cluster_id, 0
         self._previous_view = self.view
 
-    def step(self, inputs: Sequence[Input], now: float, wall_ms: int) -> Effects:
+    def step(
+        self, inputs: Sequence[Input], now: float, wall_ms: int, lease_now: float | None = None
+    ) -> Effects:
         if self._world.allows_solo_bootstrap:
             # This phase tests separate bootstraps, which the discovery gate would mostly prevent.
             inputs = [item for item in inputs if not isinstance(item, BootstrapGate)]
         self._world.ledger.counts["wake-ups"] += any(isinstance(each, Resumed) for each in inputs)
-        effects = super().step(inputs, now, wall_ms)
+        effects = super().step(inputs, now, wall_ms, lease_now)
         if any(isinstance(it, Submit) and it.kind is EntryKind.MIGRATION for it in inputs):
             self._world.on_migration_part()
         if self._node.core is self:
