@@ -108,6 +108,7 @@ nav:
           - how-to/administer-a-cluster.md
           - how-to/operate-a-node.md
           - how-to/change-timeouts.md
+          - how-to/use-read-leases.md
           - how-to/upgrade-from-0.9.md
       - Monitor:
           - how-to/monitor.md

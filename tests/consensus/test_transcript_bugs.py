@@ -12,9 +12,11 @@ from pathlib import Path
 import pytest
 
 from mosaik.consensus.faults import rollback
+from mosaik.consensus.raft import read_index
 from mosaik.consensus.state.core import Core
 from tests.consensus.mutants import changes_before_commit_in_term, counts_old_terms
-from tests.consensus.transcript import Transcript, commands_of
+from tests.consensus.transcript import Transcript, commands_of, render
+from tests.planting import edits
 from tests.simulation.core import Property, Violation
 
 TRANSCRIPTS = Path(__file__).with_name("transcripts")
@@ -84,3 +86,12 @@ def test_planted_bug_violates_guarantee_in_transcript(
     with pytest.MonkeyPatch.context() as patch:
         plant(patch)
         assert play(name, frozenset({early})) is guarantee
+
+
+def test_read_that_ignores_the_term_of_its_request_changes_transcript(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    recorded = (TRANSCRIPTS / "18_late_read_request.txt").read_text()
+    assert render(recorded) == recorded
+    edits(read_index._is_confirmed_by_request, "term == core.term", "True").plant(monkeypatch)
+    assert render(recorded) != recorded

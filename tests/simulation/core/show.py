@@ -197,5 +197,6 @@ _BODIES: Final[dict[type, Callable[[Show, Any], str]]] = {
     m.LeaveReply: _leave_reply,
     m.RolledBack: _rolled_back,
     m.AbandonedNotice: _abandoned,
+    m.ReadIndex: lambda show, body: f" t{body.term}",
     m.ReadIndexReply: lambda show, body: f" index={body.index}",
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from mosaik.consensus.messages import AppendEntries, ReadIndexReply
+from mosaik.consensus.messages import AppendEntries, ReadIndex, ReadIndexReply
 from mosaik.consensus.raft import election, follower, leader, read_index
 from tests.consensus.rules.helpers import core_of, do, feed, group, inject
 from tests.consensus.rules.rule import rule
@@ -235,9 +235,72 @@ def read_round_goes_to_fastest_quorum() -> None:
     bug("it goes to a quorum", edits(read_index.start_queued, "read.origin is None", "True")),
 )
 def forwarded_read_round_goes_to_all_members() -> None:
-    transcript = group_with_confirm_delay(1, 2, 3)
-    do(transcript, "read 3", "deliver 3>1")
-    assert recipients(transcript) == {2, 3}
+    transcript = group_with_confirm_delay(1, 2, 3, 4, 5)
+    do(transcript, "read 5", "deliver 5>1")
+    assert recipients(transcript) == {2, 3, 4, 5}
+
+
+def is_confirmed_at_once(transcript: Transcript, sender: int, receiver: int, term: int) -> bool:
+    replies = inject(transcript, sender, receiver, ReadIndex(7, term))
+    return any(isinstance(each, ReadIndexReply) and each.index for each in replies)
+
+
+@rule(
+    "a request replaces a round only if its sender is in the leader's term",
+    bug(
+        "the term is ignored",
+        edits(read_index._is_confirmed_by_request, "term == core.term", "True"),
+    ),
+    bug("a later term counts", edits(read_index._is_confirmed_by_request, "term == ", "term >= ")),
+)
+def request_of_another_term_confirms_no_read() -> None:
+    transcript = group(1, 2, 3)
+    assert [is_confirmed_at_once(transcript, 2, 1, term) for term in (0, 1, 2)] == [
+        False,
+        True,
+        False,
+    ]
+
+
+@rule(
+    "a request replaces a round only if its sender and the leader are a majority of the voters",
+    bug(
+        "any member of a small group counts",
+        edits(
+            read_index._is_confirmed_by_request,
+            "has_majority(core.configuration.voters, (core.me, sender))",
+            "len(core.configuration.voters) <= 3",
+        ),
+    ),
+    bug(
+        "any voter counts",
+        edits(
+            read_index._is_confirmed_by_request,
+            "has_majority(core.configuration.voters, (core.me, sender))",
+            "sender in core.configuration.voters",
+        ),
+    ),
+)
+def request_without_majority_confirms_no_read() -> None:
+    assert not is_confirmed_at_once(group(1, 2, 3, 4), 2, 1, 1)
+    transcript = group(1, 2, 3)
+    do(transcript, "node 4 observer", "bond all", "run 2")
+    assert core_of(transcript, 1).configuration.learners
+    assert not is_confirmed_at_once(transcript, 4, 1, 1)
+
+
+@rule(
+    "a request replaces a round only after the leader has committed in its term",
+    bug(
+        "it does so at once",
+        edits(read_index._is_confirmed_by_request, " and leader.has_committed_in_term(core)", ""),
+    ),
+)
+def request_to_new_leader_confirms_no_read() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "transfer 1 2", "deliver 1>2 persist=2 2>3 persist=3 3>2")
+    assert core_of(transcript, 2).is_leader
+    assert not is_confirmed_at_once(transcript, 3, 2, 2)
 
 
 @rule(

@@ -1,0 +1,138 @@
+"""Read leases in a running group. The consensus rules are in `tests.consensus.rules.raft.lease`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from mosaik import ConsensusConfig
+from mosaik._system import clocks
+from mosaik.admin.restore import kept_settings
+from mosaik.errors import ConfigError, QueryOffline
+from mosaik.groups.bonds.quiescence import Quiescence
+from mosaik.groups.results import Pending
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from mosaik.machines import Counter
+from mosaik.primitives.membership import Configuration, GroupSettings
+from tests.client.processes import Clients, with_clients
+from tests.coordination.cluster import Cluster
+from tests.groups.test_key_limits import joined
+from tests.groups.test_session import start, value
+from tests.simulation.world.node import SimNode
+
+LEASE = 0.5
+
+
+@pytest.fixture
+def clients() -> Iterator[Clients]:
+    with with_clients() as (cluster, clients):
+        node = cluster.followers[0]
+        cluster.finish(start(cluster, node, lambda it: it.reconfigure(read_lease=LEASE)))
+        cluster.execute(node, Counter.Increment(1))
+        cluster.run_for(2 * LEASE)
+        yield clients
+
+
+@pytest.fixture
+def cluster(clients: Clients) -> Cluster:
+    return clients.cluster
+
+
+def query(cluster: Cluster, node: SimNode) -> Pending[Any]:
+    with cluster.loop(node).as_running():
+        return cluster.group(node).query(Counter.Value())
+
+
+def test_regular_queries_are_local_calls_on_every_member_after_the_first(cluster: Cluster) -> None:
+    assert not any(query(cluster, node).done() for node in cluster.nodes)
+    for _ in range(20):
+        cluster.run_for(LEASE / 4)
+        assert [query(cluster, node).result() for node in cluster.nodes] == [1, 1, 1]
+    cluster.run_for(2 * LEASE)
+    assert not any(query(cluster, node).done() for node in cluster.nodes)
+
+
+def test_group_becomes_quiescent_between_leases(cluster: Cluster) -> None:
+    with patch.object(Quiescence, "_is_worthwhile", return_value=True):  # As with several groups.
+        for count, node in enumerate(cluster.nodes, 1):
+            assert value(cluster, node) == count
+            assert query(cluster, node).result() == count
+            cluster.run_until(lambda: all(each.is_quiescent for each in cluster.nodes))
+            cluster.execute(cluster.leader, Counter.Increment(1))
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_isolated_holder_stops_answering_before_a_command_commits(
+    cluster: Cluster, is_leader: bool
+) -> None:
+    writer, follower = cluster.followers
+    holder = cluster.leader if is_leader else follower
+    value(cluster, holder)
+    cluster.isolate(holder)
+    assert value(cluster, holder) == 1
+    assert cluster.execute(writer, Counter.Increment(1)) == 2
+    with pytest.raises(QueryOffline):
+        value(cluster, holder)
+
+
+def test_query_of_client_needs_only_the_member_that_holds_a_lease(clients: Clients) -> None:
+    cluster, client = clients.cluster, clients.new()
+    assert client.run(lambda it: it.query(Counter.Value())) == 1
+    for node in cluster.nodes:
+        cluster.isolate(node)
+    assert client.run(lambda it: it.query(Counter.Value())) == 1
+
+
+def test_lease_ends_during_a_suspension_that_the_loop_does_not_notice(cluster: Cluster) -> None:
+    node, awake = cluster.followers[0], clocks.lease_time
+    value(cluster, node)
+    assert query(cluster, node).done()
+    cluster.run_for(0.001)
+    with patch.object(clocks, "lease_time", lambda: awake() + LEASE):
+        assert not query(cluster, node).done()
+
+
+async def test_query_that_waits_for_an_entry_of_a_lost_leader_asks_the_next_one() -> None:
+    reads = ReadQueue(str, 2.0, asyncio.get_running_loop().call_soon)
+    pending: Pending[str] = Pending()
+    reads.submit_leased("result", pending, index=9)
+    reads.retry_leased()
+    reads.start_round(1, 0.0, "the next leader")
+    reads.on_confirmed(1, index=7, applied=7)
+    assert pending.result() == "result"
+
+
+async def test_caller_that_only_reads_lets_the_loop_run(tmp_path: Path) -> None:
+    async with joined(tmp_path) as group:
+        await group.reconfigure(read_lease=2)
+        await group.query(Counter.Value())
+        other = asyncio.create_task(asyncio.sleep(0))
+        for _ in range(2000):
+            await group.query(Counter.Value())
+        assert other.done()
+
+
+async def test_declared_lease_is_recorded_and_is_no_part_of_the_group_id(tmp_path: Path) -> None:
+    async with joined(tmp_path, read_lease=0.02, max_voters=3) as group:
+        await group.execute(Counter.Increment(1))
+        await group.snapshot()
+    async with joined(tmp_path) as group:
+        assert (group.settings.read_lease, group.settings.max_voters) == (0.02, 3)
+        assert await group.query(Counter.Value()) == 1
+        assert (await group.reconfigure(max_voters=4)).read_lease == 0.02
+
+
+def test_forced_cluster_keeps_a_declared_lease() -> None:
+    settings = GroupSettings(5, False).with_read_lease(0.1)
+    assert kept_settings(Configuration(settings=settings)) == settings
+
+
+def test_lease_in_milliseconds_is_refused() -> None:
+    with pytest.raises(ConfigError, match="durations are in seconds"):
+        ConsensusConfig(read_lease=100)
