@@ -1,4 +1,4 @@
-"""Benchmarks of the storage backends against a bare file, and of mosaik against etcd and PySyncObj."""
+"""Benchmarks of the storage backends against a bare file, and of mosaik against its alternatives."""
 
 from __future__ import annotations
 

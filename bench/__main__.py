@@ -1,6 +1,6 @@
-"""``make bench``: measures storage backends, three-node groups, machines, snapshots and clients.
+"""``make bench``: measures whole applications, servers, storage backends and single features.
 
-``make bench ARGS="--only groups --runs 1 --seconds 2"`` is a quick look.
+``make bench ARGS="--only applications --runs 1 --seconds 1"`` is a quick look.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import os
 import platform
 import sys
 import tempfile
+import tomllib
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
@@ -20,8 +21,12 @@ import msgspec
 
 from bench import busy, encryption, indexes, machines, many_groups, monitoring, snapshots
 from bench import failures as failing
+from bench.applications import bank
+from bench.applications import compare as applications
+from bench.applications.systems import SYSTEMS
+from bench.applications.tables import tables as application_tables
 from bench.baseline import compare as baseline
-from bench.chart import draw, draw_disk_usage
+from bench.chart import draw_applications, draw_disk_usage, draw_servers
 from bench.clients import crowd, failover, locks, startup
 from bench.groups import flood, turns
 from bench.groups.compare import Comparison, compare
@@ -32,7 +37,7 @@ from bench.groups.on_pysyncobj import PySyncObj
 from bench.groups.rows import DEFAULT_ROWS, ROWS
 from bench.groups.system import System, Workload
 from bench.groups.tables import tables, turn_tables
-from bench.report import DOCS, Report, write
+from bench.report import DOCS, ROOT, Report, write
 from bench.storage import run as run_storage
 from mosaik.cli.node.run import run_async
 
@@ -69,6 +74,13 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--processes", type=int, default=20, help="client processes in a failover")
     parser.add_argument("--runs", type=int, default=5, help="alternating runs (default 5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
+    parser.add_argument(
+        "--systems",
+        nargs="+",
+        choices=SYSTEMS,
+        default=list(SYSTEMS),
+        help="the systems of `applications`",
+    )
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     parser.add_argument("--rivals", nargs="*", choices=RIVALS, default=list(RIVALS))
     parser.add_argument(
@@ -116,9 +128,22 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _has_failed(data: object) -> bool:
+    if isinstance(data, applications.Results):
+        return any(SYSTEMS[name].is_mosaik for name in data.failures)
     if isinstance(data, Comparison):
         return any(each.system.startswith("mosaik") for each in data.failures)
     return isinstance(data, turns.Turns) and bool(data.failures)
+
+
+def _applications(options: argparse.Namespace) -> Report:
+    measured = applications.run(
+        options.systems, bank.WORKLOADS, turns=options.runs, seconds=options.seconds
+    )
+    results = run_async(measured)
+    if options.write and results.rows:
+        draw_applications(DOCS / "images" / "applications.svg", results.rows, _machine())
+    method = f"Medians of {options.runs} turns of {options.seconds:g} s."
+    return Report(f"{method}\n\n{application_tables(results)}", results)
 
 
 def _storage(options: argparse.Namespace) -> Report:
@@ -152,7 +177,7 @@ def _versus_etcd(options: argparse.Namespace) -> Report:
     )
     found = run_async(measured)
     if options.write and (rows := found.against_etcd()):
-        draw(DOCS / "images" / "benchmark.svg", rows)
+        draw_servers(DOCS / "images" / "benchmark.svg", rows)
     method = f"{options.runs} turns of {options.turn_seconds:g} s, on `{options.stores[-1]}`."
     return Report(f"{method}\n\n{turn_tables(found)}", found)
 
@@ -258,6 +283,7 @@ def _tasks(options: argparse.Namespace) -> Report:
 
 
 PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
+    "applications": _applications,
     "versus-etcd": _versus_etcd,
     "storage": _storage,
     "groups": _groups,
@@ -283,12 +309,13 @@ PUBLISHED = [name for name in PARTS if name not in ("baseline", "records")]
 
 
 def _machine() -> str:
+    release = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     done = datetime.now(UTC).date().isoformat()
     # Distributions optimize their builds. One from pyenv, for example, is about a quarter slower.
     build = "the distribution's build" if sys.base_prefix == "/usr" else "a local build"
     return (
-        f"Measured {done} on {platform.system()} {platform.machine()}, {os.cpu_count()} cores, "
-        f"Python {platform.python_version()} ({build})."
+        f"mosaik {release}, measured {done} on {platform.system()} {platform.machine()}, "
+        f"{os.cpu_count()} cores, Python {platform.python_version()} ({build})."
     )
 
 

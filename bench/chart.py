@@ -10,16 +10,55 @@ from typing import Any, Final
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
+from bench.applications.compare import Row
+from bench.applications.systems import SYSTEMS
+from bench.applications.tables import verdicts
 from bench.groups.rows import ROWS
 from bench.groups.turns import RowResult
 from bench.snapshots import MIB, Growth
 
-__all__ = ["draw", "draw_disk_usage"]
+__all__ = ["draw_applications", "draw_disk_usage", "draw_servers"]
 
 _COLORS: Final = ("#4051b5", "#7b8794", "#c99a2e")
 
 
-def draw(path: Path, rows: Mapping[str, RowResult]) -> None:
+def draw_applications(path: Path, rows: Sequence[Row], footnote: str) -> None:
+    """Write an SVG file with a panel for each workload, and in it a bar for each system's rate."""
+    columns = len({row.workload.title for row in rows})
+    lines = len(rows) // columns
+    figure: Any = Figure(figsize=(10, 1.5 + 1.2 * lines), layout="constrained")
+    figure.get_layout_engine().set(hspace=0.08)
+    panels = figure.subplots(lines, columns, sharey=True, squeeze=False)
+    for axes, row in zip(panels.flat, rows, strict=True):
+        _draw_rates(axes, row)
+    for axes, row in zip(panels[0], rows[:columns], strict=True):
+        axes.set_title(row.workload.title, loc="left", fontsize=10, fontweight="bold")
+    for axes, row in zip(panels[:, 0], rows[::columns], strict=True):
+        label = row.workload.conditions.replace(", ", "\n")
+        axes.set_ylabel(label, rotation=0, ha="right", va="center", fontweight="bold", labelpad=10)
+    title = "A bank in three application processes: calls per second (each panel has its own scale)"
+    figure.suptitle(title, x=0.005, ha="left", fontsize=11, fontweight="bold")
+    caveat = (
+        "PySyncObj never syncs to disk. PostgreSQL has two standbys, but no automatic failover."
+    )
+    notes = "\n".join(["", *verdicts(rows), caveat, footnote])
+    figure.supxlabel(notes, x=0.005, ha="left", fontsize=9.5, linespacing=1.4)
+    _save(figure, path)
+
+
+def _draw_rates(axes: Any, row: Row) -> None:
+    systems = [SYSTEMS[name] for name in row.medians]
+    rates = [each.rate for each in row.medians.values()]
+    colors = [_COLORS[0] if each.is_mosaik else _COLORS[1] for each in systems]
+    bars = axes.barh([each.title for each in systems], rates, color=colors, height=0.72)
+    labels = axes.bar_label(bars, fmt="{:,.0f}", padding=3, fontsize=9)
+    labels[rates.index(max(rates))].set_fontweight("bold")
+    axes.set(xticks=[], xlim=(0, 1.35 * max(1, *rates)), ylim=(len(rates) - 0.5, -0.5))
+    axes.tick_params(length=0, labelsize=9)
+    axes.spines[["top", "right", "bottom"]].set_visible(False)
+
+
+def draw_servers(path: Path, rows: Mapping[str, RowResult]) -> None:
     """Write an SVG file with a bar for each row: mosaik's rate as a multiple of etcd's."""
     figure: Any = Figure(figsize=(10, 0.8 + 0.27 * len(rows)), layout="constrained")
     axes = figure.subplots()

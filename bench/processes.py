@@ -13,7 +13,15 @@ from typing import TypeVar
 
 import msgspec
 
-__all__ = ["ClientFailed", "NotRun", "cpu_seconds", "open_client", "resident_mib", "run_client"]
+__all__ = [
+    "ClientFailed",
+    "NotRun",
+    "cpu_seconds",
+    "cpu_seconds_with_children",
+    "open_client",
+    "resident_mib",
+    "run_client",
+]
 
 T = TypeVar("T")
 
@@ -92,8 +100,23 @@ async def run_client(
 
 def cpu_seconds(pids: Iterable[int]) -> float:
     """Return the user and system time that these processes have used, with all their threads."""
-    fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
+    fields = map(_status, pids)
     return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def cpu_seconds_with_children(pids: Iterable[int]) -> float:
+    """Like `cpu_seconds`, but include their child processes, whether running or ended."""
+    total = 0.0
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):  # A child has just ended.
+            total += sum(map(int, _status(pid)[11:15])) / os.sysconf("SC_CLK_TCK")
+            children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+            total += cpu_seconds_with_children(map(int, children))
+    return total
+
+
+def _status(pid: int) -> list[str]:
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
 
 
 def resident_mib(pid: int) -> float:

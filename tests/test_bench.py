@@ -11,6 +11,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bench.applications import compare as applications
+from bench.applications.bank import ACCOUNTS, OPENING_BALANCE, WORKLOADS, AuditFailed, Books, audit
+from bench.applications.tables import tables as application_tables
 from bench.groups.callers import callers
 from bench.groups.compare import Measurement, compare
 from bench.groups.grpc import GrpcConnection, encode_field
@@ -21,6 +24,7 @@ from bench.groups.tables import tables
 from bench.load import ClosedLoop, Sample
 from bench.processes import ClientFailed, NotRun
 from bench.report import Report
+from tests.platforms import needs_linux
 
 
 def test_report_of_tables_converts_numbers_and_keeps_text() -> None:
@@ -112,3 +116,39 @@ async def test_compare_lists_failed_measurement_and_continues_on_new_members(
     assert [each.workload for each in comparison.failures] == [large, read] * 2
     assert system.start.await_count == system.stop.await_count == 4
     assert "4 KiB, one at a time: `TimeoutError: unanswered` in 2 of" in tables(comparison)
+
+
+@pytest.mark.parametrize("times", [0, 2])
+def test_audit_fails_if_one_process_sees_a_transfer_lost_or_repeated(times: int) -> None:
+    transfer = [-1, 1] + [0] * (ACCOUNTS - 2)
+    caller = Books([OPENING_BALANCE + each for each in transfer], transfer)
+    other = Books([OPENING_BALANCE + times * each for each in transfer], [0] * ACCOUNTS)
+    audit([caller])
+    with pytest.raises(AuditFailed, match="account 0 should hold 999"):
+        audit([caller, other])
+
+
+async def test_applications_report_lost_row_failed_turn_and_missing_system(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    slow, fast = (("", [applications.Figures(rate, 1, 1, 1, 1)]) for rate in (10, 20))
+    missing = NotRun("install it")
+    outcomes = [AuditFailed("wrong"), fast, missing, slow, fast, missing]
+    monkeypatch.setattr(applications, "_take_turn", AsyncMock(side_effect=outcomes))
+    names = ["mosaik", "postgres", "etcd"]
+    text = application_tables(await applications.run(names, WORKLOADS[:1], turns=2, seconds=1))
+    assert "mosaik loses 1 to PostgreSQL." in text
+    assert "A turn of mosaik failed and is left out: `wrong`" in text
+    assert "etcd: not run: install it." in text
+
+
+@needs_linux("/proc")
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize("name", ["mosaik-leases", "postgres", "etcd"])
+async def test_bank_passes_audit_after_conflicting_transfers_and_busy_reads(name: str) -> None:
+    results = await applications.run([name], [WORKLOADS[0], WORKLOADS[-1]], turns=1, seconds=0.2)
+    if results.not_run:
+        pytest.skip(results.not_run[name])
+    assert results.failures == {}
+    assert len(results.rows) == 2

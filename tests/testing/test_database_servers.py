@@ -34,7 +34,7 @@ def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Non
             pytest.skip("no Docker engine is available")
         return
     try:
-        postgres._find_programs()
+        postgres.find_programs()
     except ConfigError as error:
         pytest.skip(str(error))
     if request.param == "process":

@@ -88,7 +88,8 @@ def _is_ready(host: str, port: int) -> bool:
     return False
 
 
-def _find_programs() -> Path:
+def find_programs() -> Path:
+    """Return the directory of the installed server's programs, or raise `ConfigError`."""
     if not IS_LINUX:
         raise ConfigError(
             "a local PostgreSQL process needs Linux; install Docker and mosaik-raft[containers]"
@@ -105,7 +106,7 @@ def _find_programs() -> Path:
 
 class _Process(DatabaseServer):
     def __init__(self, options: list[str]) -> None:
-        self._programs = _find_programs()
+        self._programs = find_programs()
         self._options = options
         self._user = "nobody" if is_root() else None  # PostgreSQL refuses to run as root.
         self._directory: Path | None = None

@@ -1,0 +1,1 @@
+"""A bank in three application processes, on mosaik, etcd, PySyncObj and PostgreSQL."""

@@ -1,0 +1,101 @@
+"""The compared systems, and what each needs before the application processes start."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack
+from functools import partial
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench.applications.bank import PROCESSES
+from bench.applications.standbys import start_servers
+from bench.groups.on_etcd import Etcd
+from bench.groups.relay import direct_routes
+from bench.processes import NotRun
+from mosaik import GroupKey
+from mosaik.testing import free_ports
+
+
+class Deployment(NamedTuple):
+    """The versions or settings in use, the options of ``connect``, and the servers' process ids."""
+
+    description: str
+    options: Mapping[str, object]
+    pids: Sequence[int] = ()
+
+
+class System(NamedTuple):
+    """A system's title, the module of this package that has its bank, and how to deploy it."""
+
+    title: str
+    module: str
+    deploy: Callable[[AsyncExitStack, Path], Awaitable[Deployment]]
+    guarantees: str
+
+    @property
+    def is_mosaik(self) -> bool:
+        """Whether this is one of mosaik's configurations."""
+        return self.module == "on_mosaik"
+
+
+def _installed(package: str) -> str:
+    try:
+        return f"{package} {version(package)}"
+    except PackageNotFoundError:
+        raise NotRun(f"{package} is not installed (pip install {package})") from None
+
+
+def _members(directory: Path) -> dict[str, object]:
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(PROCESSES)]
+    return {"directory": str(directory), "addresses": addresses}
+
+
+async def _mosaik(_: AsyncExitStack, directory: Path, **consensus: float) -> Deployment:
+    GroupKey.generate().write_file(directory / "group.key")
+    settings = [f"`{name}={value}`" for name, value in consensus.items()]
+    description = ", ".join(["SQLite", "TLS", *settings])
+    return Deployment(description, {**_members(directory), **consensus})
+
+
+async def _etcd(stack: AsyncExitStack, directory: Path) -> Deployment:
+    client = _installed("aetcd")
+    etcd = Etcd()
+    stack.push_async_callback(etcd.stop)
+    await etcd.start(directory, direct_routes())
+    leader = etcd.addresses[await etcd.leader()]
+    return Deployment(f"{etcd.name}, {client}, no TLS", {"leader": leader}, etcd.pids)
+
+
+async def _pysyncobj(_: AsyncExitStack, directory: Path) -> Deployment:
+    return Deployment(f"{_installed('pysyncobj')}, no TLS", _members(directory))
+
+
+async def _postgres(stack: AsyncExitStack, directory: Path) -> Deployment:
+    client = _installed("asyncpg")
+    servers = start_servers(stack.enter_context(ExitStack()), directory)
+    description = f"PostgreSQL {servers.version}, {client}, no TLS"
+    return Deployment(description, {"url": servers.url}, servers.pids)
+
+
+_DURABLE: Final = "An acknowledged write is synced to two of three copies."
+SYSTEMS: Final = {
+    "mosaik": System("mosaik", "on_mosaik", _mosaik, f"{_DURABLE} Failover is automatic."),
+    "mosaik-leases": System(
+        "mosaik with leases",
+        "on_mosaik",
+        partial(_mosaik, read_lease=0.1),
+        f"{_DURABLE} Failover is automatic, and waits out a lease. Reads assume similar clock rates.",
+    ),
+    "postgres": System(
+        "PostgreSQL", "on_postgres", _postgres, f"{_DURABLE} Failover needs another tool."
+    ),
+    "etcd": System("etcd", "on_etcd", _etcd, f"{_DURABLE} Failover is automatic."),
+    "pysyncobj": System(
+        "PySyncObj",
+        "on_pysyncobj",
+        _pysyncobj,
+        "Writes are not synced, so a power loss can lose acknowledged ones. Failover is automatic.",
+    ),
+}
