@@ -14,13 +14,11 @@ import tempfile
 import tomllib
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from bench import busy, encryption, indexes, machines, many_groups, monitoring, snapshots
-from bench import failures as failing
 from bench.applications import bank
 from bench.applications import compare as applications
 from bench.applications.systems import SYSTEMS
@@ -31,9 +29,7 @@ from bench.clients import crowd, failover, locks, startup
 from bench.groups import flood, turns
 from bench.groups.compare import Comparison, compare
 from bench.groups.on_etcd import Etcd
-from bench.groups.on_floor import Floor
 from bench.groups.on_mosaik import Mosaik
-from bench.groups.on_pysyncobj import PySyncObj
 from bench.groups.rows import DEFAULT_ROWS, ROWS
 from bench.groups.system import System, Workload
 from bench.groups.tables import tables, turn_tables
@@ -52,12 +48,6 @@ WORKLOADS = {
     "get-1": Workload("get", 1),
     "get-256": Workload("get", 256),
     "put-4k": Workload("put", 256, 4096),
-}
-RIVALS: dict[str, Callable[[], System]] = {
-    "etcd": Etcd,
-    "pysyncobj-tuned": lambda: PySyncObj("tuned"),
-    "pysyncobj": lambda: PySyncObj("defaults"),
-    "floor": Floor,
 }
 #: The one-way network delay of the ``delay`` part, in seconds.
 DELAY = 0.001
@@ -82,7 +72,6 @@ def main(arguments: Sequence[str]) -> int:
         help="the systems of `applications`",
     )
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
-    parser.add_argument("--rivals", nargs="*", choices=RIVALS, default=list(RIVALS))
     parser.add_argument(
         "--rows",
         nargs="+",
@@ -104,7 +93,7 @@ def main(arguments: Sequence[str]) -> int:
         metavar="PATH",
         help="a Python with DBOS, for `tasks`",
     )
-    parser.add_argument("--against", help="the commit of `versus-etcd`, `baseline` and `records`")
+    parser.add_argument("--against", help="the commit of `versus-etcd` and `records`")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
@@ -120,7 +109,7 @@ def main(arguments: Sequence[str]) -> int:
         results[name] = report._asdict()
         if not options.json:
             print(f"### {name}\n\n{text}\n", flush=True)
-        if options.write and name != "baseline":
+        if options.write:
             write(DOCS / "reference" / "benchmarks.md", name, text)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(results).decode()))
@@ -151,14 +140,14 @@ def _storage(options: argparse.Namespace) -> Report:
 
 
 def _groups(options: argparse.Namespace) -> Report:
-    systems = [*map(Mosaik, options.stores), *(RIVALS[name]() for name in options.rivals)]
+    systems: list[System] = [*map(Mosaik, options.stores), Etcd()]
     workloads = [WORKLOADS[name] for name in options.workloads]
     comparison = run_async(compare(systems, workloads, runs=options.runs, seconds=options.seconds))
     return Report(tables(comparison), comparison)
 
 
 def _delay(options: argparse.Namespace) -> Report:
-    systems = [Mosaik(options.stores[-1]), *(RIVALS[name]() for name in options.rivals[:2])]
+    systems: list[System] = [Mosaik(options.stores[-1]), Etcd()]
     workloads = [WORKLOADS[name] for name in ("put-1", "put-256", "get-1")]
     comparison = run_async(
         compare(systems, workloads, runs=1, seconds=options.seconds, delay=DELAY, kill=False)
@@ -182,14 +171,9 @@ def _versus_etcd(options: argparse.Namespace) -> Report:
     return Report(f"{method}\n\n{turn_tables(found)}", found)
 
 
-def _baseline(options: argparse.Namespace, *, only_records: bool = False) -> Report:
-    measured = baseline.run(
-        options.stores[-1],
-        commit=options.against or baseline.COMMIT,
-        runs=options.runs,
-        seconds=options.seconds,
-        only_records=only_records,
-    )
+def _records(options: argparse.Namespace) -> Report:
+    commit = options.against or baseline.COMMIT
+    measured = baseline.run(options.stores[-1], commit=commit, runs=options.runs)
     return Report.of_tables(run_async(measured))
 
 
@@ -214,10 +198,6 @@ def _machines(options: argparse.Namespace) -> Report:
 
 def _indexes(options: argparse.Namespace) -> Report:
     return Report.of_tables(run_async(indexes.run(8 * options.runs)))
-
-
-def _failures(options: argparse.Namespace) -> Report:
-    return Report.of_tables(run_async(failing.run(options.stores[-1], 4 * options.seconds)))
 
 
 def _clients(options: argparse.Namespace) -> Report:
@@ -288,12 +268,10 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "storage": _storage,
     "groups": _groups,
     "delay": _delay,
-    "baseline": _baseline,
-    "records": partial(_baseline, only_records=True),
+    "records": _records,
     "machines": _machines,
     "indexes": _indexes,
     "snapshots": _snapshots,
-    "failures": _failures,
     "clients": _clients,
     "failover": _failover,
     "many-groups": _many_groups,
@@ -304,8 +282,8 @@ PARTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "flood": _flood,
     "encryption": _encryption,
 }
-#: The parts that run by default. The other two compare commits, so they need a clone.
-PUBLISHED = [name for name in PARTS if name not in ("baseline", "records")]
+#: The parts that run by default. `records` compares commits, so it needs a clone.
+PUBLISHED = [name for name in PARTS if name != "records"]
 
 
 def _machine() -> str:

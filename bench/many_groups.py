@@ -21,7 +21,7 @@ import msgspec
 from bench.processes import resident_mib
 from bench.report import Report
 
-__all__ = ["Results", "put_rate", "run"]
+__all__ = ["Results", "run"]
 
 _BUSY_GROUPS: Final = 100
 #: The commands outstanding in total, and in each group when all are saturated.
@@ -95,8 +95,8 @@ class _Process:
 
     child: asyncio.subprocess.Process
 
-    def __init__(self, directory: str, storage: str, wrapper: Sequence[str]) -> None:
-        self._command = *wrapper, sys.executable, "-m", "bench.many_groups_node", directory, storage
+    def __init__(self, directory: str, storage: str) -> None:
+        self._command = sys.executable, "-m", "bench.many_groups_node", directory, storage
         self.peer = self.address = ""
 
     async def start(self, others: Sequence[_Process]) -> None:
@@ -131,12 +131,12 @@ class _Process:
 
 
 @asynccontextmanager
-async def _nodes(storage: str, wrapper: Sequence[str] = ()) -> AsyncGenerator[list[_Process]]:
+async def _nodes(storage: str) -> AsyncGenerator[list[_Process]]:
     nodes: list[_Process] = []
     async with AsyncExitStack() as stack:
         for _ in range(3):
             directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="mosaik-bench-"))
-            node = _Process(directory, storage, wrapper)
+            node = _Process(directory, storage)
             await node.start(nodes)
             stack.push_async_callback(node.kill)
             nodes.append(node)
@@ -194,15 +194,6 @@ async def _service(nodes: list[_Process], groups: int, seconds: float, idle: flo
     await victim.call("join", groups)
     returned = await _spread(nodes, groups, began)
     return Service(groups, idle_cpu, busy, puts, saturated, max(led), failover, spread, returned)
-
-
-async def put_rate(storage: str, seconds: float, wrapper: Sequence[str]) -> float:
-    """Return the puts per second of 100 groups, with 1,000 in flight in total."""
-    async with _nodes(storage, wrapper) as nodes:
-        await _start(nodes, _BUSY_GROUPS)
-        await asyncio.sleep(_SETTLE)
-        rates = await _all(nodes, "load", _BUSY_GROUPS, _OUTSTANDING // _BUSY_GROUPS, seconds)
-        return float(sum(rates))
 
 
 async def run(

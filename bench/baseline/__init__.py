@@ -1,1 +1,1 @@
-"""This working tree against an earlier commit: puts through an observer, and replay of the log."""
+"""This working tree against an earlier commit: commands, snapshots and scans of a `Machine`."""

@@ -1,1 +1,1 @@
-"""Three members of mosaik, etcd and PySyncObj under the same load from a fourth process."""
+"""Three members of mosaik or etcd under the same load from a fourth process."""

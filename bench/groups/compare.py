@@ -124,7 +124,7 @@ async def compare(
         return f"{workload}: {result.sample.rate:,.0f}/s"
 
     for number, system in ((n, each) for n in range(1, runs + 1) for each in systems):
-        steps = list(filter(system.offers, [*workloads, None] if kill else workloads))
+        steps: list[Workload | None] = [*workloads, None] if kill else [*workloads]
         while steps and system.name not in comparison.not_run:
             try:
                 async with running(system, delay):

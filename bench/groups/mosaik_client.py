@@ -12,26 +12,15 @@ from typing import Any, Final
 from bench.groups.callers import callers
 from bench.groups.system import RANGE_KEYS, Done, Send, Target, Workload
 from bench.load import KEYS, key_names
-from mosaik import Client, GroupKey, Machine, command, coordination
-from mosaik.coordination import KV, Lock
+from mosaik import Client, GroupKey, coordination
+from mosaik.coordination import KV
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
 
-__all__ = ["NETWORK", "Table", "connect"]
+__all__ = ["NETWORK", "connect"]
 
 NETWORK: Final = "mosaik-bench"
 _TIMEOUT: Final = 60.0
-
-
-class Table(Machine, name="table"):
-    """The state machine of the operation ``call``."""
-
-    values: dict[str, bytes] = {}
-
-    @command
-    def put(self, key: str, value: bytes) -> None:
-        """Store a value."""
-        self.values[key] = value
 
 
 class _Store(KV):
@@ -60,15 +49,14 @@ class _Store(KV):
 async def connect(target: Target, workload: Workload, done: Done) -> AsyncGenerator[Send]:
     """Connect a `Client` for each of the workload's connections."""
     key = GroupKey.from_file(target.options["key"])
-    machine: Any = Table if workload.operation == "call" else KeyValue
     clients: list[Client[Any, Any, Any]] = [
-        Client(NETWORK, bootstrap=target.addresses, key=key, machine=machine(), timeout=_TIMEOUT)
+        Client(NETWORK, bootstrap=target.addresses, key=key, machine=KeyValue(), timeout=_TIMEOUT)
         for _ in range(workload.connections)
     ]
     async with AsyncExitStack() as stack:
         for client in clients:
             await stack.enter_async_context(client)
-        if workload.operation in ("put", "get", "call", "lock"):
+        if workload.operation in ("put", "get"):
             yield _futures(clients[0], workload, done)
         else:
             async with callers(list(map(_Store, clients)), workload, done) as send:
@@ -86,15 +74,9 @@ def _futures(client: Client[Any, Any, Any], workload: Workload, done: Done) -> S
         callback = partial(on_done, perf_counter())
         start(number % KEYS).add_done_callback(callback)
 
-    async def lock() -> None:
-        async with Lock(client, "bench"):
-            pass
-
     operations: dict[str, Callable[[int], asyncio.Future[Any]]] = {
         "put": lambda n: client.execute(Put(keys[n], values[n])),
         "get": lambda n: client.query(Get(keys[n])),
-        "call": lambda n: client.execute(Table.put(keys[n], values[n])),
-        "lock": lambda _: asyncio.ensure_future(lock()),
     }
     start = operations[workload.operation]
     return send

@@ -37,10 +37,6 @@ class Etcd:
         self.addresses: list[str] = []
         self._members: list[asyncio.subprocess.Process] = []
 
-    def offers(self, workload: Workload | None) -> bool:
-        """It runs everything."""
-        return True
-
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three members. Each has one route for its peers and one for clients."""
         for program, package in (("etcd", "etcd-server"), ("etcdctl", "etcd-client")):

@@ -8,7 +8,7 @@ from typing import Any
 
 import mosaik
 from bench.groups import mosaik_client, on_etcd
-from bench.groups.system import Route, Target, Workload
+from bench.groups.system import Route, Target
 from mosaik import EncryptionKey
 from mosaik.testing import Cluster, ClusterNode, free_ports
 
@@ -26,7 +26,6 @@ class Mosaik:
         *,
         monitoring: bool = False,
         encrypted: bool = False,
-        machine: str = "mosaik.machines:KeyValue",
         wrapper: Sequence[str] = (),
     ) -> None:
         self.name = f"mosaik {mosaik.__version__}, {storage}"
@@ -35,12 +34,7 @@ class Mosaik:
         self._storage = storage
         self._monitoring = monitoring
         self._encrypted = encrypted
-        self._machine = machine
         self._wrapper = wrapper
-
-    def offers(self, workload: Workload | None) -> bool:
-        """It runs everything."""
-        return True
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three nodes, and wait until they are online."""
@@ -48,7 +42,7 @@ class Mosaik:
             directory,
             storage=self._storage,
             network=mosaik_client.NETWORK,
-            machine=self._machine,
+            machine="mosaik.machines:KeyValue",
             wrapper=self._wrapper,
         )
         self._configure(routes)

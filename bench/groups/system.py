@@ -26,14 +26,12 @@ Done = Callable[[float, bool], None]
 class Workload(msgspec.Struct, frozen=True):
     """One operation, with a fixed number in flight and values of a size in bytes.
 
-    Reads are linearizable. With mosaik, ``put`` and ``get`` are futures of the `Client` itself, ``call``
-    is a put to a typed `Machine`, and ``lock`` acquires and releases one lock. The others go through
-    `KV` to a store that holds all ``keys``, and may use several connections. See `bench.groups.callers`.
+    Reads are linearizable. With mosaik, ``put`` and ``get`` are futures of the `Client` itself. The others
+    go through `KV` to a store that holds all ``keys``, and may use several connections.
+    See `bench.groups.callers`.
     """
 
-    operation: Literal[
-        "put", "get", "call", "lock", "write", "read", "mix", "swap", "range", "watch"
-    ]
+    operation: Literal["put", "get", "write", "read", "mix", "swap", "range", "watch"]
     outstanding: int
     value_size: int = 112
     connections: int = 1
@@ -85,10 +83,6 @@ class System(Protocol):
     name: str
     pids: list[int]
     addresses: list[str]
-
-    def offers(self, workload: Workload | None) -> bool:
-        """Return whether it can run a workload. None stands for the failover."""
-        ...
 
     async def start(self, directory: Path, routes: Sequence[Route]) -> None:
         """Start three members, with their data in a directory. They may use up to six routes.

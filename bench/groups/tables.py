@@ -13,13 +13,7 @@ from bench.groups.turns import Turns
 
 __all__ = ["describe", "tables", "turn_tables"]
 
-_OPERATIONS = {
-    "put": "Puts",
-    "get": "Linearizable reads",
-    "call": "Puts to a typed `Machine`",
-    "write": "Puts through `KV`",
-    "lock": "Acquisitions of one lock",
-}
+_OPERATIONS = {"put": "Puts", "get": "Linearizable reads"}
 _HEAD = (
     "| system | per second (median, range) | of etcd | p50 ms | of etcd | p99 ms | "
     "members' CPU µs | client's CPU µs | member MiB |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|"
