@@ -114,7 +114,11 @@ class BootstrapGuard:
         is_observer = isinstance(self._config.consensus.leadership, Observer)
         if volatile or is_observer or (expect or 1) > 1:
             return
-        if expect == 1 or not self._node.bootstrap_status().addresses:
+        status = self._node.bootstrap_status()
+        seeks_peers = bool(status.addresses) or status.uses_mdns
+        is_alone_on_purpose = expect == 1 and not seeks_peers
+        waits_for_peer = expect is None and seeks_peers
+        if not is_alone_on_purpose and not waits_for_peer:
             log.warning(
                 "%s: bootstrap_expect is 1, so this node bootstraps a durable group alone if it meets no "
                 "peer. Groups that bootstrap separately cannot be merged once they hold commands; if the "

@@ -402,6 +402,23 @@ async def test_explicit_bootstrap_expect_of_one_bootstraps_alone(nodes: Nodes, s
         await group.when().online()
 
 
+@pytest.mark.parametrize(
+    ("expect", "bootstrap", "warns"),
+    [(None, [], True), (None, ["nowhere"], False), (1, [], False), (1, ["nowhere"], True)],
+)
+async def test_durable_node_warns_only_if_it_may_bootstrap_alone_by_mistake(
+    nodes: Nodes,
+    caplog: pytest.LogCaptureFixture,
+    expect: int | None,
+    bootstrap: list[str],
+    warns: bool,
+) -> None:
+    config = fast(bootstrap_expect=expect)
+    group = nodes.join(await nodes.start(*bootstrap), config, store=FakeStore())
+    await until(lambda: group._running.view is not None)
+    assert ("bootstrap_expect is 1" in caplog.text) == warns
+
+
 def test_copied_config_keeps_bootstrap_expect_unset() -> None:
     assert fast().with_leadership(Observer()).deprioritize_leadership().bootstrap_expect is None
 
