@@ -23,7 +23,7 @@ def run(program: Path) -> str:
     done = subprocess.run(
         command, cwd=program.parent, capture_output=True, text=True, timeout=50, check=False
     )
-    assert done.returncode == 0, done.stderr
+    assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
 
