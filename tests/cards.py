@@ -21,6 +21,7 @@ from typing import Final
 import msgspec
 
 from bench.report import DOCS, write
+from mosaik import __version__
 from mosaik.storage import list_backends, server_url
 from mosaik.testing.storage import (
     BackendUnderTest,
@@ -75,7 +76,8 @@ def main(arguments: Sequence[str]) -> int:
             cards[name] = card_of(name)
     today = datetime.now(UTC).date().isoformat()
     system = f"{platform.system()} {platform.release().partition('-')[0]}"
-    text = f"Run {today} on {system}, Python {platform.python_version()}.\n\n{table(cards)}"
+    run = f"Run {today} with mosaik {__version__} on {system}, Python {platform.python_version()}."
+    text = f"{run}\n\n{table(cards)}"
     print(text)
     if options.write:
         write(DOCS / "reference" / "storage-backends.md", SECTION, text)
