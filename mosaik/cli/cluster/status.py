@@ -23,7 +23,7 @@ from mosaik.cli.output import (
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError
 from mosaik.groups.status import GroupReport
-from mosaik.groups.status.problems import TASK_PROBLEMS
+from mosaik.groups.status.problems import BACKGROUND_PROBLEMS
 
 #: Seconds between two reports of ``--watch``.
 _WATCH_INTERVAL: Final = 1.0
@@ -55,7 +55,7 @@ async def status(
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
-    and every member has caught up. Problems of tasks are shown, but do not count.
+    and every member has caught up. Problems of timers and tasks are shown, but do not count.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")
@@ -98,7 +98,7 @@ async def _wait_until_healthy(
 def _find_obstacle(report: GroupReport, voters: int, target: int) -> str | None:
     """Return why no further node should be stopped yet, or None."""
     for problem in report.problems:
-        if problem.code not in TASK_PROBLEMS:
+        if problem.code not in BACKGROUND_PROBLEMS:
             return problem.message
     if not report.has_quorum:
         return "It has no quorum."

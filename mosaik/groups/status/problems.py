@@ -31,8 +31,16 @@ _MAX_COUNTED: Final = 100
 #: Seconds that a due task may wait before that is a problem.
 _OVERDUE: Final = 600
 
-#: The part of `CATALOG` that is about tasks. None is a reason to put off a restart, which may deploy the fix.
-TASK_PROBLEMS: Final = {
+#: The part of `CATALOG` that is about timers and tasks. None is a reason to put off a restart, which may
+#: deploy the fix.
+BACKGROUND_PROBLEMS: Final = {
+    "timer_failed": (
+        "warning",
+        "A timer's command `{command}` raised {error} in attempt {failures:,}, and will be tried again. "
+        "Failing timers: {count}.",
+        "The leader's log has the traceback. Deploy a fix or correct the data, or use `mosaik timer list` "
+        "and `mosaik timer cancel`.",
+    ),
     "tasks_held": (
         "warning",
         "No task runs, because this cluster was restored or recovered. Tasks waiting: {count:,}.",
@@ -41,7 +49,7 @@ TASK_PROBLEMS: Final = {
     ),
     "task_failed": (
         "warning",
-        "Tasks have failed and are set aside: {count:,}. One is {name}, with {error}.{sequel}",
+        "Tasks have failed and are set aside: {count:,}. One is `{name}`, with {error}.{sequel}",
         "`mosaik task list --failed` has the errors. Remove the cause, and use `mosaik task retry` or "
         "`mosaik task cancel`.",
     ),
@@ -233,14 +241,7 @@ CATALOG: Final = {
         "No change of the schema is recorded until the members agree: {conflict}.",
         "Start every member with the same release of the application.",
     ),
-    "timer_failed": (
-        "warning",
-        "Timers have failed and will be tried again: {count}. The next runs {command}, and its attempt "
-        "{failures:,} raised {error}.",
-        "The leader's log has the traceback. Deploy a fix or correct the data, or use `mosaik timer list` "
-        "and `mosaik timer cancel`.",
-    ),
-    **TASK_PROBLEMS,
+    **BACKGROUND_PROBLEMS,
     "unserved_logs": (
         "warning",
         "The store holds commands of groups that this node does not serve: {groups}.",

@@ -8,7 +8,7 @@ import pytest
 from tests.cli.test_schema import Project
 from tests.cli.test_schema import project as project
 from tests.groups.runtime.post_office import BROKEN, PASSWORD, reset
-from tests.groups.runtime.test_tasks import counts, post
+from tests.groups.runtime.test_tasks import counts, messages, post
 from tests.waiting import until
 
 OFFICE = "from tests.groups.runtime.post_office import Office as Shop"
@@ -28,6 +28,17 @@ class Shop(Machine, name="shop", tasks=[charge, report]):
     @command
     def place(self) -> str:
         return charge.using(after=3600).enqueue(None, None)
+"""
+FAILING_TIMER = """
+from mosaik import Machine, command
+
+class Shop(Machine, name="shop"):
+    @command
+    def start(self) -> None:
+        self.schedule(Shop.fail(), after=0, key="timer")
+    @command
+    def fail(self) -> None:
+        raise ZeroDivisionError
 """
 
 
@@ -113,3 +124,13 @@ async def test_schema_check_refuses_a_removed_task_while_it_has_calls(project: P
         assert "@task(name='charge')" in text
         await group.cancel_task(id)
         assert (await project.check(""))[0] == 0
+
+
+async def test_wait_for_health_shows_a_failed_timer_and_succeeds(project: Project) -> None:
+    project.edit({}, FAILING_TIMER)
+    async with project.node() as group:
+        await group.execute(project.module.Shop.start())
+        await until(lambda: "timer_failed" in messages(group))
+        status, text = await project.run("status --wait 0")
+    assert status == 0, "a failed timer must not stop the rollout of its fix"
+    assert "ZeroDivisionError" in text

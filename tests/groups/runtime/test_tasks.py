@@ -153,7 +153,7 @@ async def test_status_and_metrics_show_failures_without_application_data() -> No
         await post(group, "private")
         await post(group, "private", "private")
         await until(lambda: len(messages(group)) == 2 and counts(group).failed == 2)
-        assert "2. One is send, with ValueError. Its queue went" in messages(group)["task_failed"]
+        assert "2. One is `send`, with ValueError. Its queue went" in messages(group)["task_failed"]
         assert "sweep failed with OSError." in messages(group)["periodic_task_failed"]
         assert b"private" not in msgspec.json.encode(await group.inspect())
         labels = {"group": group.id.short, "state": "failed"}

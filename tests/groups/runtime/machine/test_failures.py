@@ -145,7 +145,7 @@ async def test_failed_timer_is_reported_holds_back_no_other_and_fires_with_fixed
         assert (await anext(aiter(watch(group, "item", since=0)))).value == 2
         (timer,) = await group.timers()
         assert (timer.key, timer.error, timer.failures > 0) == ("a", "ZeroDivisionError", True)
-        assert "runs divide" in (await problems_of(group))["timer_failed"]
+        assert "command `divide` raised" in (await problems_of(group))["timer_failed"]
         await group.snapshot()
     async with running(tmp_path, Fixed()) as group:
         assert (await anext(aiter(watch(group, "item", since=1)))).value == 0
