@@ -1,6 +1,6 @@
 """``python -m bench.screenshot`` regenerates the picture of the dashboard in the documentation.
 
-It shows three real nodes under load, after the leader was killed and restarted.
+It shows three real nodes under load, with tasks and a failed timer, after the leader was restarted.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from PIL import Image
 from bench.browser import chromium, find_chromium
 from bench.groups.on_mosaik import enable_monitoring, monitoring_url
 from bench.report import DOCS
+from bench.screenshot_shop import Shop
 from mosaik import Client
-from mosaik.machines.key_value import Put
 from mosaik.testing import Cluster
 
 __all__ = ["main"]
@@ -35,13 +35,20 @@ async def main() -> None:
         cluster = Cluster(
             directory,
             network="orders",
-            machine="mosaik.machines:KeyValue",
-            snapshots={"entries": 20_000},
+            machine="bench.screenshot_shop:Shop",
+            snapshots={"entries": 5_000},
         )
         enable_monitoring(cluster)
-        async with chromium() as browser, cluster, cluster.client(timeout=60) as client:
+        for number, node in enumerate(cluster, 1):
+            node.settings["network"]["node_name"] = f"shop-{number}"
+        async with (
+            chromium() as browser,
+            cluster,
+            cluster.client(timeout=60, node_name="web") as client,
+        ):
             await cluster.wait_online()
-            load = asyncio.create_task(_put_forever(client))
+            await client.execute(Shop.reserve(-1))
+            load = asyncio.create_task(_order_forever(client))
             first = await cluster.leader()
             pages = {
                 node: await browser.new_page(viewport={"width": 1200, "height": 800})
@@ -55,7 +62,7 @@ async def main() -> None:
             page = pages[await cluster.leader()]  # Only the leader measures the commit latency.
             await first.start()
             await asyncio.sleep(14)
-            await page.wait_for_selector("#health.ok")
+            await page.wait_for_selector("#health.warning")
             picture = await page.screenshot(full_page=True)
             load.cancel()
     # A palette makes the file a third of the size.
@@ -63,10 +70,10 @@ async def main() -> None:
     image.quantize(256, Image.Quantize.MAXCOVERAGE, kmeans=1).save(PICTURE, optimize=True)
 
 
-async def _put_forever(client: Client[Any, Any, Any]) -> None:
-    for batch in count():
-        puts = (Put(f"order/{batch % 100}/{number}", b"x" * 100) for number in range(100))
-        await asyncio.gather(asyncio.sleep(0.025), *map(client.execute, puts))
+async def _order_forever(client: Client[Any, Any, Any]) -> None:
+    for first in count(step=25):
+        orders = (Shop.place(first + each, f"customer {each}") for each in range(25))
+        await asyncio.gather(asyncio.sleep(0.05), *map(client.execute, orders))
 
 
 if __name__ == "__main__":
