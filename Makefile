@@ -114,7 +114,7 @@ fix: $(DEV_STAMP)
 docs: $(DEV_STAMP) $(DOCS_STAMP)
 	@$(BIN)/python -m tests.docs.tables
 	@NO_MKDOCS_2_WARNING=1 PATH=$(BIN):$$PATH mkdocs build
-	@echo "Open .mosaik/site/index.html"
+	@echo "Open .mosaik/site/index.html. Its search needs a server: $(PYTHON) -m http.server -b 127.0.0.1 -d .mosaik/site"
 
 bench: $(DEV_STAMP)
 	@$(BIN)/python -m bench $(ARGS)

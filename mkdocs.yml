@@ -22,7 +22,8 @@ theme:
       scheme: slate
       primary: indigo
 
-hooks: [tests/docs/anchors.py]
+extra_css: [site.css]
+hooks: [tests/docs/anchors.py, tests/docs/rendering.py]
 
 plugins:
   - search
