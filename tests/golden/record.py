@@ -21,6 +21,7 @@ import time_machine
 
 from mosaik.cli import main as mosaik
 from tests.golden import RECORDED, RELEASE
+from tests.golden.background import record_background
 from tests.golden.frames import list_frames
 from tests.golden.interface import list_commands, list_names, list_settings
 from tests.golden.messages import list_samples
@@ -55,6 +56,7 @@ def _record_nodes(archive: Path) -> None:
             Path("groups").write_text("\n".join(groups))
             command = ["log", "backup", "sqlite", f"{variant}.backup", "--data-dir", variant]
             assert mosaik([*command, *encryption_options(variant)]) == 0
+        asyncio.run(record_background(Path("background")))
         with tarfile.open(archive, "w:xz") as file:
             for name in sorted(os.listdir()):
                 file.add(name, filter=_without_owner)

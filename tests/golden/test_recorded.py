@@ -14,9 +14,13 @@ from mosaik import EncryptionKey, GroupKey, GroupTerminated, Operator
 from mosaik.errors import StorageMismatch
 from mosaik.groups.credential import Credential
 from tests.golden import RECORDED, RELEASE, unpack
+from tests.golden.background import check_background
 from tests.golden.messages import codecs, library_modules, show
 from tests.golden.nodes import VARIANTS, check_history_limits, check_node, restore_node
 from tests.golden.record import LISTINGS
+
+#: Every recorded release since 0.10, and this one even if it has yet to be recorded.
+RELEASES = {RELEASE, *(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("release-*"))}
 
 
 @pytest.mark.parametrize("name", LISTINGS)
@@ -52,7 +56,7 @@ def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> Non
     assert not missing, "add their types to `codecs`, and run `make golden`"
 
 
-@pytest.fixture(params=sorted({"converted", "release-0.10", RELEASE}))
+@pytest.fixture(params=sorted({"converted", *RELEASES}))
 def unpacked(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,7 +90,13 @@ def test_recorded_backup_restores_its_state(variant: str) -> None:
 
 
 @pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", [RELEASE], indirect=True)
+@pytest.mark.parametrize("unpacked", sorted(RELEASES - {"release-0.10"}), indirect=True)
+def test_recorded_node_keeps_its_tasks_index_and_failed_timers() -> None:
+    asyncio.run(check_background(Path("background")))
+
+
+@pytest.mark.usefixtures("unpacked")
+@pytest.mark.parametrize("unpacked", sorted(RELEASES), indirect=True)
 def test_recorded_key_value_store_keeps_the_state_of_version_2() -> None:
     asyncio.run(check_history_limits(Path("keys"), Path("plain"), "plain"))
 
