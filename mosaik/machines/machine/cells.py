@@ -8,22 +8,33 @@ array, whose last item says how to read the others:
 * None: they are the tokens of `mosaik.machines.values.stream`.
 * The id of a header: they are the parts of one value, and all are atoms. Such a *flat* value needs no walk.
 
+Most values are written and read by `mosaik.machines.values.plans`. That changes no byte of a cell.
+
 A cell names each header by its id, a short hash, and the collection `HEADERS` has the headers. Unlike a
 serial number, a hash means the same in every fork of the rows. So nothing that is cached here can become
 wrong when a command is undone or a leader's entries are replaced.
 """
 
 from collections.abc import Callable, Collection, Iterable
-from functools import lru_cache, partial
+from functools import lru_cache
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Any, Final
 
 from mosaik.errors import CodecError
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import DEFINE, PUT, SORTED, Change, Rows
-from mosaik.machines.values.classes import Classes, Layout, has_identity, remember
-from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue
-from mosaik.machines.values.stream import Reader, Writer, flat_shape, pack, unpack, unset_defaults
+from mosaik.machines.values.classes import Classes, Layout, remember
+from mosaik.machines.values.plans import (
+    PlannedWriter,
+    ReadPlan,
+    Unplanned,
+    Written,
+    read_plan,
+    read_planned,
+)
+from mosaik.machines.values.shapes import ATOMS
+from mosaik.machines.values.stream import Reader, Writer, pack, unpack
 
 HEADERS: Final = "@headers"
 #: The limit for decoded values. Each counts with twice its cell and `_PART_BYTES` for each part.
@@ -32,6 +43,7 @@ _PART_BYTES: Final = 64
 _ID_BYTES: Final = 8
 #: MessagePack's None, with which a cell ends unless it is flat.
 _NONE: Final = 0xC0
+_is_immutable: Final = attrgetter("is_immutable")
 
 #: A cell, the headers that it names, and the `id` of each object with identity in it.
 Encoded = tuple[Cell, Collection[bytes], Collection[int]]
@@ -93,58 +105,64 @@ class CellCodec:
         self._columns: dict[tuple[Cell, bool], tuple[list[Cell], list[Any]]] = {}
         self._cached_bytes = 0
         self.has_converted = False
-        self._layouts: dict[bytes, Layout] = {}
-        #: For flat values: the function that builds one, and whether it is immutable, by header id.
-        self._builders: dict[bytes, tuple[Callable[[list[Any]], Any], bool]] = {}
-        #: The shape, the names, the header and its id, as of the last flat value of each class.
-        self._flat: dict[type, tuple[Shape, Names, bytes, bytes]] = {}
+        self._writer = PlannedWriter(classes, header_id)
+        #: By the id of each header that has been read.
+        self._plans: dict[bytes, ReadPlan] = {}
 
     def encode(self, value: Any, path: str, check: Callable[[], None]) -> Encoded:
         """Encode a value, and call `check` now and then. Errors extend `path` to the part at fault."""
-        cls = value.__class__
-        if cls in ATOMS:
+        if value.__class__ in ATOMS:
             return value if is_own_cell(value) else pack((value, None)), (), ()
-        if (flat := self._flat.get(cls)) is not None:
-            shape, expected, header, name = flat
-            try:
-                names, parts = shape.split(value)
-            except UnsupportedValue:  # The walk adds the path.
-                return self._walk(value, path, check)
-            if names == expected and ATOMS.issuperset(map(type, parts)):
-                return pack((*parts, name)), (header,), (id(value),) if has_identity(cls) else ()
-        return self._walk(value, path, check)
+        if (flat := self._writer.write_flat(value)) is not None:
+            return flat
+        written: Written | None
+        try:
+            written = self._writer.write(value, check)
+        except Unplanned:
+            written = None
+        tokens, headers, objects = written or self._walk(value, path, check)
+        if ATOMS.issuperset(map(type, tokens[1:])):
+            tokens.append(tokens.pop(0)[1])
+        else:
+            tokens.append(None)
+        return pack(tokens), headers, objects
 
-    def _walk(self, value: Any, path: str, check: Callable[[], None]) -> Encoded:
+    def _walk(self, value: Any, path: str, check: Callable[[], None]) -> Written:
         writer = Writer(self._classes, name_header=header_id)
         tokens: list[Any] = []
         for batch in writer.tokens(value, path):
             check()
             tokens += batch
-        if ATOMS.issuperset(map(type, tokens[1:])):
-            (header,) = writer.headers
-            tokens.append(tokens.pop(0)[1])
-            if (shape := flat_shape(self._classes, value.__class__)) is not None:
-                names = self._classes.layout(header).names
-                self._flat[shape.cls] = shape, names, header, header_id(header)
-        else:
-            tokens.append(None)
-            self._flat.pop(value.__class__, None)
-        return pack(tokens), writer.headers, writer.numbers.keys() - writer.constants.keys()
+        return tokens, writer.headers, writer.numbers.keys() - writer.constants.keys()
 
     def decode(self, cell: bytes, header_of: Callable[[bytes], bytes], keep: bool = False) -> Any:
         """Return a new value. With `keep`, add it to `immutable` if it is."""
         tokens = unpack(cell)
         if (name := tokens.pop()) is None:
-            reader = Reader(self._classes, partial(self._layout, header_of))
-            value = reader.read(iter(tokens))
-            is_immutable = keep and all(map(self._is_immutable, reader.layouts))
+            value, plans = self._read(tokens, header_of)
+            is_immutable = keep and all(map(_is_immutable, plans))
         else:
-            build, is_immutable = self._builders.get(name) or self._builder(header_of, name)
-            value = build(tokens)
+            plan = self._plans.get(name) or self._plan(header_of, name)
+            value, is_immutable = plan.build(tokens), plan.is_immutable
         if keep and is_immutable:
             self._reserve(2 * len(cell) + _PART_BYTES * (len(tokens) + 4))
             self.immutable[cell] = value
         return value
+
+    def _read(
+        self, tokens: list[Any], header_of: Callable[[bytes], bytes]
+    ) -> tuple[Any, list[ReadPlan]]:
+        try:
+            return read_planned(tokens, self._plans)
+        except Unplanned:
+            pass
+        plans: list[ReadPlan] = []
+
+        def layout_of(name: bytes) -> Layout:
+            plans.append(self._plans.get(name) or self._plan(header_of, name))
+            return plans[-1].layout
+
+        return Reader(self._classes, layout_of).read(iter(tokens)), plans
 
     def cached(self, cells: list[Cell], exact: Iterable[Cell]) -> list[Any] | None:
         """Return the values of a leaf's column if `immutable` has all of `exact`, their value cells."""
@@ -167,39 +185,16 @@ class CellCodec:
             self._columns.clear()
             self._cached_bytes = size
 
-    def _layout(self, header_of: Callable[[bytes], bytes], name: bytes) -> Layout:
-        if (layout := self._layouts.get(name)) is None:
-            header = header_of(name)
-            layout = self._classes.layout(header)
-            if not self._classes.is_current(header):
-                self.has_converted = True
-            remember(self._layouts, name, layout)
-        return layout
-
-    def _builder(
-        self, header_of: Callable[[bytes], bytes], name: bytes
-    ) -> tuple[Callable[[list[Any]], Any], bool]:
-        layout = self._layout(header_of, name)
-
-        def read(parts: list[Any]) -> Any:
-            return Reader(self._classes, lambda _: layout).read(iter([(len(parts), name), *parts]))
-
-        build = layout.shape.builder(layout.names) if layout.is_direct else read
-        builder = build, self._is_immutable(layout)
-        remember(self._builders, name, builder)
+    def _plan(self, header_of: Callable[[bytes], bytes], name: bytes) -> ReadPlan:
+        header = header_of(name)
+        layout = self._classes.layout(header)
+        if not self._classes.is_current(header):
+            self.has_converted = True
+        plan = read_plan(self._classes, layout)
+        remember(self._plans, name, plan)
         if layout.is_direct and layout.shape.is_mutable:
-            remember(self.mutable_builders, name, builder[0])
-        return builder
-
-    def _is_immutable(self, layout: Layout) -> bool:
-        shape = layout.shape
-        if layout.has_identity or shape.is_mutable or shape.may_change or layout.is_foreign:
-            return False
-        added = (each for each in layout.added if each.name not in layout.names)
-        defaults = [self._classes.default_of(shape.cls, each) for each in added]
-        defaults += unset_defaults(self._classes, layout).values()
-        has_private = getattr(shape.cls, "__private_attributes__", None)
-        return not has_private and ATOMS.issuperset(map(type, defaults))
+            remember(self.mutable_builders, name, plan.build)
+        return plan
 
 
 def find_header(rows: Rows, name: bytes) -> bytes:

@@ -141,14 +141,25 @@ def _steps(stack: list[_Frame]) -> str:
     return "".join(shape.step(names, parts, at - 1) for shape, names, parts, at, _ in stack[1:30])
 
 
+def plain_shape(classes: Classes, cls: Any) -> Shape | None:
+    """Return a class's shape if a `Writer` writes all parts of its values, and each as a value."""
+    shape, later, _, _ = _describe(cls)
+    omits = (later and classes.omits_since) or cls in classes.omitted
+    return None if omits or issubclass(cls, defaultdict) else shape
+
+
+def is_complete(cls: Any, names: Names) -> bool:
+    """Return True if a value with these parts leaves no field to its class, so a `Writer` adds none."""
+    return _describe(cls).inherited.keys() <= {*names}
+
+
 def flat_shape(classes: Classes, cls: Any) -> Shape | None:
     """Return a class's shape if a `Writer` writes a value of atoms as just its header and its parts.
 
     That holds only for a value whose parts have the names in a header that the writer has produced.
     """
-    shape, later, _, _ = _describe(cls)
-    omits = (later and classes.omits_since) or cls in classes.omitted
-    return None if omits or shape.is_unordered or issubclass(cls, defaultdict) else shape
+    shape = plain_shape(classes, cls)
+    return None if shape is None or shape.is_unordered else shape
 
 
 def unset_defaults(classes: Classes, layout: Layout) -> dict[str, Any]:
@@ -258,7 +269,7 @@ class Writer:
             names = tuple(name for name in names if name not in omitted)
             parts = [given[name] for name in names]
         if shape.is_unordered:
-            parts = self._sorted(parts)
+            parts = sorted_items(self._classes, parts)
         tokens.append((len(parts), self._number(self._classes.header(shape.cls, names, omitted))))
         if len(parts) < _CHUNK_TOKENS and ATOMS.issuperset(map(type, parts)):
             tokens += parts
@@ -281,16 +292,6 @@ class Writer:
         if (number := self.headers.get(header)) is None:
             self.headers[header] = len(self.headers)
         return self._name_header(header) if number is None else number
-
-    def _sorted(self, items: Sequence[Any]) -> list[Any]:
-        def encoded(item: Any) -> bytes:
-            return b"".join(Writer(self._classes).chunks(item, "its item"))
-
-        starts = range(0, len(items), 4 * _CHUNK_TOKENS)
-        classes = {cls for at in starts for cls in set(map(type, items[at : at + starts.step]))}
-        key = None if classes in ({str}, {bytes}, {int}) else encoded
-        runs = [sorted(items[at : at + starts.step], key=key) for at in starts]
-        return runs[0] if len(runs) == 1 else [*heapq.merge(*map(drain, runs), key=key)]
 
     def _objects_if_equal(self, value: Any, other: Any) -> set[int] | None:
         """Return the `id` of each mutable object in a value that is saved as `other` is, or None."""
@@ -321,6 +322,19 @@ class Writer:
         for each in objects:
             self.numbers[each] = _OMITTED
         return True
+
+
+def sorted_items(classes: Classes, items: Sequence[Any]) -> list[Any]:
+    """Return the items of a set in the order in which they are written."""
+
+    def encoded(item: Any) -> bytes:
+        return b"".join(Writer(classes).chunks(item, "its item"))
+
+    starts = range(0, len(items), 4 * _CHUNK_TOKENS)
+    kinds = {cls for at in starts for cls in set(map(type, items[at : at + starts.step]))}
+    key = None if kinds in ({str}, {bytes}, {int}) else encoded
+    runs = [sorted(items[at : at + starts.step], key=key) for at in starts]
+    return runs[0] if len(runs) == 1 else [*heapq.merge(*map(drain, runs), key=key)]
 
 
 class Reader:
@@ -363,6 +377,13 @@ class Reader:
         except (UnsupportedValue, LookupError, TypeError, ValueError) as error:
             raise CodecError(str(error)) from error
         raise CodecError("it is incomplete")
+
+    def build(self, header: bytes, parts: list[Any]) -> Any:
+        """Return the value with a header, given parts that are read already and do not refer to it."""
+        try:
+            return self._build(*self._start(header), parts)
+        except (UnsupportedValue, LookupError, TypeError, ValueError) as error:
+            raise CodecError(str(error)) from error
 
     def _object(self, number: int) -> Any:
         if number in self._unbuilt:

@@ -1,0 +1,209 @@
+"""Write and read ordinary values by plans, which are made once for each class.
+
+Theory of operation
+-------------------
+The `Writer` and the `Reader` of `mosaik.machines.values.stream` define the tokens. They handle any value, so
+they ask at each part whether it has fields to leave out or to add, and they keep their own stacks. A plan
+holds the answers for one class or header. What remains is a short recursion that gives the same result.
+
+Plans follow the class that each part has, and never an annotation. So a value of a wrong type, an instance of
+a subclass or an extra attribute needs no special case.
+
+A value that needs more raises `Unplanned`, and the caller starts again with the stream's classes. That is a
+value that is nested deeply or holds one object twice and, for writing, one with a `defaultdict` or with
+fields to leave out or to add. It is also any value with a fault, so that one place words the errors.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, Final
+
+from mosaik.errors import CodecError
+from mosaik.machines.values.classes import Classes, Layout, has_identity, remember
+from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue
+from mosaik.machines.values.stream import (
+    Reader,
+    is_complete,
+    pack,
+    plain_shape,
+    sorted_items,
+    unset_defaults,
+)
+
+#: Each level takes one frame of the interpreter's stack.
+_MAX_DEPTH: Final = 16
+#: A value with fewer tokens takes too little time to check the clock.
+_UNCHECKED_TOKENS: Final = 1000
+
+
+class Unplanned(Exception):
+    """A value needs the general `Writer` or `Reader`."""
+
+
+@dataclass(frozen=True, slots=True)
+class _WritePlan:
+    """How to write the values of a class. `headers` has a header and its name, by the names of the parts."""
+
+    shape: Shape
+    has_identity: bool
+    headers: dict[Names, tuple[bytes, bytes]]
+
+
+#: The tokens of a value, the number of each header, and the `id` of each object with identity.
+Written = tuple[list[Any], dict[bytes, int], set[int]]
+
+
+class PlannedWriter:
+    """Writes each value as a new `Writer` with these arguments would. Several threads may use it."""
+
+    def __init__(self, classes: Classes, name_header: Callable[[bytes], bytes]) -> None:
+        self._classes = classes
+        self._name_header = name_header
+        self._plans: dict[type, _WritePlan] = {}
+
+    def write_flat(self, value: Any) -> tuple[bytes, tuple[bytes], tuple[int, ...]] | None:
+        """If a value has only atoms and a known header, pack the parts and then the header's name.
+
+        Also return the header and, if the value has an identity, its `id`.
+        """
+        if (plan := self._plans.get(value.__class__)) is None or plan.shape.is_unordered:
+            return None
+        try:
+            names, parts = plan.shape.split(value)
+        except UnsupportedValue:
+            return None
+        if not ATOMS.issuperset(map(type, parts)) or (known := plan.headers.get(names)) is None:
+            return None
+        header, name = known
+        return pack((*parts, name)), (header,), (id(value),) if plan.has_identity else ()
+
+    def write(self, value: Any, check: Callable[[], None]) -> Written:
+        """Write a value that is no atom, and call `check` now and then. It may raise `Unplanned`."""
+        written: Written = [], {}, set()
+        try:
+            self._write(value, written, check, 0, False)
+        except UnsupportedValue:
+            raise Unplanned from None
+        return written
+
+    def _write(
+        self, value: Any, written: Written, check: Callable[[], None], depth: int, is_key: bool
+    ) -> None:
+        tokens, numbers, objects = written
+        cls = value.__class__
+        plan = self._plans.get(cls) or self._plan(cls)
+        shape, headers = plan.shape, plan.headers
+        if plan.has_identity:
+            if id(value) in objects or (is_key and shape.is_mutable):
+                raise Unplanned
+            objects.add(id(value))
+        names, parts = shape.split(value)
+        if shape.is_unordered:
+            parts = sorted_items(self._classes, parts)
+        header, name = headers.get(names) or remember(headers, names, self._header(cls, names))
+        if header in numbers:
+            tokens.append((len(parts), numbers[header]))
+        else:
+            numbers[header] = len(numbers)
+            tokens.append((len(parts), name))
+        if ATOMS.issuperset(map(type, parts)):
+            tokens += parts
+            return
+        if depth == _MAX_DEPTH:
+            raise Unplanned
+        keys = len(parts) if is_key else shape.hashed(parts)
+        for at, part in enumerate(parts):
+            if type(part) in ATOMS:
+                tokens.append(part)
+                continue
+            if len(tokens) > _UNCHECKED_TOKENS:
+                check()
+            self._write(part, written, check, depth + 1, at < keys)
+
+    def _plan(self, cls: Any) -> _WritePlan:
+        if (shape := plain_shape(self._classes, cls)) is None:
+            raise Unplanned
+        plan = _WritePlan(shape, has_identity(cls), {})
+        remember(self._plans, cls, plan)
+        return plan
+
+    def _header(self, cls: Any, names: Names) -> tuple[bytes, bytes]:
+        if not is_complete(cls, names):
+            raise Unplanned
+        header = self._classes.header(cls, names)
+        return header, self._name_header(header)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadPlan:
+    """How to read the values of a header.
+
+    Attributes:
+        build: Returns a value, given parts that do not refer to it.
+        is_immutable: Whether nothing can modify that value, provided that nothing can modify its parts.
+    """
+
+    layout: Layout
+    build: Callable[[list[Any]], Any]
+    is_immutable: bool
+
+
+def read_plan(classes: Classes, layout: Layout) -> ReadPlan:
+    """Return the plan for the header that has this layout."""
+
+    def adapt(parts: list[Any]) -> Any:
+        return Reader(classes, lambda _: layout).build(b"", parts)
+
+    is_direct = layout.is_direct and not layout.private
+    build = layout.shape.builder(layout.names) if is_direct else adapt
+    return ReadPlan(layout, build, _is_immutable(classes, layout))
+
+
+def _is_immutable(classes: Classes, layout: Layout) -> bool:
+    """Return `ReadPlan.is_immutable`, which includes the defaults that reading adds."""
+    shape = layout.shape
+    if layout.has_identity or shape.is_mutable or shape.may_change or layout.is_foreign:
+        return False
+    added = (each for each in layout.added if each.name not in layout.names)
+    defaults = [classes.default_of(shape.cls, each) for each in added]
+    defaults += unset_defaults(classes, layout).values()
+    has_private = getattr(shape.cls, "__private_attributes__", None)
+    return not has_private and ATOMS.issuperset(map(type, defaults))
+
+
+def read_planned(tokens: list[Any], plans: dict[bytes, ReadPlan]) -> tuple[Any, list[ReadPlan]]:
+    """Return the value of unpacked tokens, and the plans that it took.
+
+    `plans` are by the names of headers. It raises `Unplanned` also if one is missing.
+    """
+    used: list[ReadPlan] = []
+    try:
+        return _read_parts(iter(tokens), 1, plans, used, 0)[0], used
+    except (CodecError, LookupError, TypeError, ValueError):
+        raise Unplanned from None
+
+
+def _read_parts(
+    tokens: Iterator[Any],
+    count: int,
+    plans: dict[bytes, ReadPlan],
+    used: list[ReadPlan],
+    depth: int,
+) -> list[Any]:
+    parts: list[Any] = []
+    for token in islice(tokens, count):
+        if type(token) in ATOMS:
+            parts.append(token)
+            continue
+        if len(token) == 1 or depth > _MAX_DEPTH:
+            raise Unplanned
+        size, header = token
+        if type(header) is int:
+            plan = used[header]
+        else:
+            used.append(plan := plans[header])
+        parts.append(plan.build(_read_parts(tokens, size, plans, used, depth + 1)))
+    if len(parts) != count:
+        raise Unplanned
+    return parts

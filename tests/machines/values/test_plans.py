@@ -1,0 +1,266 @@
+"""Plans must give the bytes, the values and the errors of the general writer and reader."""
+
+# pyright: reportPrivateUsage=false
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from random import Random
+from typing import Any, Final, NoReturn
+from unittest.mock import patch
+
+import pydantic
+import pytest
+
+from mosaik.errors import CodecError, TimeLimitExceeded
+from mosaik.machines.machine import cells
+from mosaik.machines.values import plans, shapes, stream
+from mosaik.machines.values.classes import ANY_VALUE, Classes
+from tests.machines.values import generative
+from tests.machines.values.everyday import Declared, Node, Plan, Point, Price, describe
+from tests.planting import Change, edits
+
+
+@dataclass
+class Order:
+    total: Any = Decimal("1.50")
+    plan: Plan = Plan.FREE
+    placed: datetime = datetime(2026, 1, 2, tzinfo=UTC)
+    tags: list[str] = field(default_factory=lambda: ["new"])
+
+
+class UrgentOrder(Order):
+    pass
+
+
+class UndeclaredOrder(Order):
+    pass
+
+
+class Text(str):
+    __slots__ = ()
+
+
+@dataclass(slots=True)
+class Base:
+    amount: int
+
+
+class Doubling(Base):
+    """A property hides the slot, and must not run when a value is read."""
+
+    __slots__ = ("amount",)
+
+
+_SLOT: Final = vars(Base)["amount"]
+type.__setattr__(
+    Doubling, "amount", property(_SLOT.__get__, lambda it, to: _SLOT.__set__(it, 2 * to))
+)
+
+
+@dataclass
+class WithDefault(Base):
+    """A default hides the slot, so the value is in the instance's dict."""
+
+    amount: int = 0
+
+
+TYPES: Final = (Declared, Order, UrgentOrder, Doubling, WithDefault)
+
+
+def _refuse(*_: object) -> NoReturn:
+    raise plans.Unplanned
+
+
+def _not_flat(*_: object) -> None:
+    return None
+
+
+def _without_plans() -> AbstractContextManager[object]:
+    stack = ExitStack()
+    stack.enter_context(patch.object(plans.PlannedWriter, "write", _refuse))
+    stack.enter_context(patch.object(cells, "read_planned", _refuse))
+    stack.enter_context(patch.object(plans.PlannedWriter, "write_flat", _not_flat))
+    return stack
+
+
+def _agreed(run: Callable[[], Any]) -> Any:
+    """Return a function's result or the text of its error, which must not depend on plans."""
+
+    def outcome() -> Any:
+        try:
+            return run()
+        except (CodecError, RecursionError) as error:
+            return repr(error)
+
+    with _without_plans():
+        expected = outcome()
+    is_same = outcome() == expected  # pytest would be slow to explain a difference.
+    assert is_same, f"plans differ from {expected!r:.300}"
+    return expected
+
+
+class Codec:
+    def __init__(self, *types: Any, omits_since: bool = False) -> None:
+        self.classes = Classes(types, omits_since=omits_since)
+        self.cells = cells.CellCodec(self.classes)
+
+    def write(self, value: Any) -> Any:
+        cell, headers, objects = self.cells.encode(value, "value", lambda: None)
+        return cell, [*headers], {*objects}
+
+    def read(self, cell: bytes, headers: list[bytes]) -> tuple[str, bool]:
+        """Describe a cell's value, and say whether queries may share it."""
+        self.cells.immutable.clear()
+        by_id = {cells.header_id(each): each for each in headers}
+        return describe(self.cells.decode(cell, by_id.__getitem__, True)), bool(
+            self.cells.immutable
+        )
+
+    def compare(self, value: Any, reader: "Codec | None" = None) -> Any:
+        """Write and read a value in both ways. Return what `read` does, or the error."""
+        written = _agreed(partial(self.write, value))
+        if isinstance(written, str):
+            return written
+        return _agreed(partial((reader or self).read, *written[:2]))
+
+
+def unusual_values() -> Iterator[Any]:
+    yield from (Order(), UrgentOrder(), UndeclaredOrder(), [Order(), Order()], Point(Point(1)))
+    yield from ([Doubling(1)], [WithDefault(1)], (Price(1), Plan.PAID), (Plan.FREE, Decimal(1)))
+    yield from map(Order, (1.5, None, Text("a"), object(), Plan.PAID, 2**70, {8, 1}, {(1,), "a"}))
+    yield from ({Node(1): 1}, {(Node(1),): 1}, {Node(1)}, {1: Node(1)})
+    yield from ({8, 1}, {8, 1}, [1], [2], [Text("a")], Price(1), Plan.FREE, (2**70,))
+    yield (order := Order())
+    order.total = order.tags
+    yield order
+    order.total = order
+    yield order
+    del order.total  # The class has a default for it.
+    yield order
+    del order.tags
+    yield order
+    vars(order).update(extra=[1], total=1)
+    yield order
+
+
+def test_plans_agree_on_unusual_values() -> None:
+    retiring = Codec(*TYPES)
+    retiring.classes.omitted[Order] = {"plan": Plan.FREE, "tags": ANY_VALUE}
+    for codec in (Codec(*TYPES), Codec(*TYPES, omits_since=True), retiring):
+        for value in unusual_values():
+            codec.compare(value)
+
+
+@pytest.mark.parametrize("seeds", [30, pytest.param(1000, marks=pytest.mark.slow)])
+def test_plans_agree_on_random_values_that_are_modified_in_place(seeds: int) -> None:
+    codec = Codec(*TYPES)
+    for random in map(Random, range(seeds)):
+        value = [generative._value(random, 3)]
+        for _ in range(4):
+            assert codec.compare(value)[0] == describe(value)
+            target = generative._child(random, value)
+            is_shared = random.random() < 0.1
+            generative._modify(random, target, value[0] if is_shared else generative._value(random))
+
+
+def test_plans_agree_on_values_of_changed_classes() -> None:
+    class Model(pydantic.BaseModel):
+        a: Any
+        _seen: int = 1
+
+    record = partial(make_dataclass, "Model")
+    versions = [
+        Model,
+        pydantic.create_model("Model", a=(Any, ...)),
+        record([("a", Any)]),
+        record([("a", Any)], frozen=True, slots=True),
+        record([("a", Any), ("b", Any, field(default_factory=list[int]))], frozen=True),
+        record([("a", Any), ("b", int, field(default=1))]),
+    ]
+    make_enum: Any = partial(Enum, "Plan")
+    enums = [Plan, *map(make_enum, ({"GRATIS": "free"}, {"FREE": "other"}, {"PAID": 1}))]
+    writers = {cls: Codec(cls, Plan) for cls in versions}
+    for reader in (Codec(cls, enum) for cls in versions for enum in enums):
+        reader.classes.default_of = lambda _, it: 7 if it.name == "_seen" else it.fixed_default()
+        for cls, writer in writers.items():
+            writer.compare(cls(a=Plan.FREE), reader)
+
+
+def test_plans_agree_on_incomplete_cells() -> None:
+    codec = Codec(Order)
+    cell, headers, _ = codec.write(Order())
+    tokens = stream.unpack(cell)
+    for end in range(len(tokens) - 1):
+        assert "incomplete" in _agreed(
+            partial(codec.read, stream.pack([*tokens[:end], None]), headers)
+        )
+
+
+def test_plans_agree_on_a_value_deeper_than_the_stack() -> None:
+    codec, value = Codec(), list[Any]()
+    for _ in range(2000):
+        value = [value]
+    cell, (header,), _ = _agreed(partial(codec.write, value))
+    assert _agreed(lambda: codec.write(codec.cells.decode(cell, lambda _: header))[0]) == cell
+
+
+def test_ordinary_record_needs_no_general_writer_or_reader() -> None:
+    codec, value = Codec(*TYPES), Order({"a": {1, 2}})
+    expected = codec.compare(value)
+    with patch.object(cells, "Writer", None), patch.object(cells, "Reader", None):
+        assert codec.read(*codec.write(value)[:2]) == expected
+
+
+def test_field_whose_default_hides_an_inherited_slot_keeps_its_value() -> None:
+    assert Codec(*TYPES).compare([WithDefault(5)])[0] == describe([WithDefault(5)])
+
+
+def test_writing_a_large_value_ends_when_the_time_is_up() -> None:
+    def check() -> None:
+        raise TimeLimitExceeded("late")
+
+    with pytest.raises(TimeLimitExceeded):
+        Codec(Order).cells.encode([Order() for _ in range(100)], "value", check)
+
+
+_write: Final = plans.PlannedWriter._write
+BUGS: Final[dict[str, Change]] = {
+    "a shared object is written twice": edits(_write, "id(value) in objects", "False"),
+    "a key may be mutable": edits(_write, "at < keys", "False"),
+    "a part of a key may be mutable": edits(_write, "if is_key else", "if False else"),
+    "a set is not sorted": edits(_write, "shape.is_unordered", "False"),
+    "a flat set is not sorted": edits(
+        plans.PlannedWriter.write_flat, "plan.shape.is_unordered", "False"
+    ),
+    "a flat record has no identity": edits(
+        plans.PlannedWriter.write_flat, "plan.has_identity", "False"
+    ),
+    "writing has no depth limit": edits(_write, "depth + 1", "0"),
+    "a default of the class is not saved": edits(stream.is_complete, "return ", "return True or "),
+    "a retired field is saved": edits(stream.plain_shape, "if omits or", "if"),
+    "an added field is not filled": edits(plans.read_plan, "layout.is_direct and ", ""),
+    "a recorded private default is ignored": edits(plans.read_plan, " and not layout.private", ""),
+    "reading has no depth limit": edits(plans._read_parts, "depth + 1", "0"),
+    "an incomplete cell is read": edits(plans._read_parts, "len(parts) != count", "False"),
+    "reading runs a setter": edits(shapes._Object.builder, " or has_setter", ""),
+}
+
+
+def compare_all() -> None:
+    test_plans_agree_on_incomplete_cells()
+    test_plans_agree_on_unusual_values()
+    test_plans_agree_on_a_value_deeper_than_the_stack()
+    test_plans_agree_on_values_of_changed_classes()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BUGS)
+def test_comparison_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    BUGS[bug].plant(monkeypatch)
+    with pytest.raises(AssertionError, match="plans differ"):
+        compare_all()
