@@ -312,11 +312,10 @@ class Runner:
         self, draft: Draft, context: ApplyContext, budget: Budget, workspace: Workspace
     ) -> Transaction:
         self.settings.begin()
-        access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
-        transaction = Transaction(workspace, access)
+        access = Access(draft.rows, workspace.codec, budget.check, False)
+        transaction = Transaction(workspace, access, draft.event_revision)
         self._keep_indexes(transaction)
         transaction.context = context
-        transaction.revision = draft.event_revision
         self.current.transaction = transaction
         self.outside.running = access
         return transaction

@@ -27,8 +27,9 @@ class SettingsGuard:
 
     def begin(self) -> None:
         # A stray entry of a declared name would hide the assignment of the same object.
-        for name in [it for it in self._entries.copy() if it in self._declared]:
-            del self._entries[name]
+        for name in self._entries.copy():
+            if name in self._declared:
+                del self._entries[name]
         self._expected = self._entries.copy()
 
     def expect(self, name: str, value: Any) -> None:
@@ -38,12 +39,11 @@ class SettingsGuard:
     def undo(self) -> list[str]:
         """Revert the assignments since `begin`, and return their names."""
         entries, expected = self._entries.copy(), self._expected
-        names = [
-            name
-            for name, it in entries.items()
-            if it is not expected.get(name, _MISSING) and name not in self._local
-        ]
-        for name in names:
+        names: list[str] = []
+        for name, value in entries.items():
+            if value is expected.get(name, _MISSING) or name in self._local:
+                continue
+            names.append(name)
             if name in expected:
                 self._entries[name] = expected[name]
             else:

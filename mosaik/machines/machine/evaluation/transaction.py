@@ -60,7 +60,7 @@ from mosaik.machines.machine.views.mappings import (
     TableView,
 )
 from mosaik.machines.machine.views.sets import SetView
-from mosaik.machines.machine.views.view import ContainerView, elements_of
+from mosaik.machines.machine.views.view import ContainerView, elements_of, view_of
 from mosaik.machines.protocol.context import ApplyContext
 from mosaik.machines.values.classes import remember
 from mosaik.machines.values.copying import copy_value
@@ -314,7 +314,7 @@ class Transaction:
             empty = remember(self._workspace.empties, cell, access.decode(cell, where, False))
         elements = Elements(access, where, empty, access.rows.collections[name], name)
         self._opened.append(elements)
-        return _VIEWS[empty.__class__](elements)
+        return view_of(_VIEWS[empty.__class__], elements)
 
     def _split(self, attribute: Attribute, value: Any) -> Any:
         """Return a view of new rows for a container that gets a row per element, or else the value."""
@@ -324,7 +324,7 @@ class Transaction:
         rows = Collection(is_indexed=_VIEWS[cls].is_indexed)
         elements = Elements(self.access, attribute.where, _emptied(value), rows, None)
         self._opened.append(elements)
-        view: Any = _VIEWS[cls](elements)
+        view: Any = view_of(_VIEWS[cls], elements)
         elements.is_writable = True
         if cls is deque:
             view.extend(value)
@@ -358,7 +358,8 @@ class Transaction:
         self._workspace.report_large_rows(access.rows, changes)
         if moves:
             changes.insert(0, (MOVE, moves))
-        self._workspace.require_in_schema(changes, access.headers)
+        if access.headers or self._workspace.absent_names:
+            self._workspace.require_in_schema(changes, access.headers)
         if changes and access.headers:
             changes += intern_headers(access.rows, access.headers)
         if self._workspace.widened:

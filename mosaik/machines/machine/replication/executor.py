@@ -89,10 +89,11 @@ class EffectsExecutor(ReplicaExecutor):
             effects = decode_effects(self._effects[at] or _refuse_missing(index))
             result: Any = effects.result
             self._outcomes[at] = name_in(command), _OUTCOMES[effects.status]
-            if effects.status is CommandStatus.TOO_NEW:
-                return results or [VersionNotInForce(result.decode())]
-            if effects.status is CommandStatus.FAILED_KEY_UNUSED:
-                self._key = b""
+            if effects.status:  # It has not succeeded.
+                if effects.status is CommandStatus.TOO_NEW:
+                    return results or [VersionNotInForce(result.decode())]
+                if effects.status is CommandStatus.FAILED_KEY_UNUSED:
+                    self._key = b""
             self._runner.apply(effects)
             if type(result) is bytes:
                 if encoded is not None:

@@ -262,7 +262,7 @@ class Elements:
         return self.access.codec.cached(cells, cells) or self._decode_each(places, cells)
 
     def _decode_each(self, places: list[Any], cells: list[Any]) -> Iterator[Any]:
-        """Do `value` for each row, with a shortcut for as long as they are flat mutable records."""
+        """Do `value` for each row of a query, with a shortcut while they are flat mutable records."""
         objects, builders = self._objects, self.access.codec.mutable_builders
         rows = zip(places, cells, strict=False)
         for place, cell in rows:
@@ -276,7 +276,10 @@ class Elements:
                 yield value
         for place, cell in rows:
             self.access.check()
-            yield self.value(place, cell)
+            if type(cell) is not bytes or place in objects:
+                yield self.value(place, cell)
+            else:
+                yield objects.setdefault(place, self.access.decode(cell, self.where, True))
 
     def _follow(
         self, what: int, reverse: bool, on_resize: str, resizes: int, bounds: list[Any]
@@ -346,7 +349,8 @@ class Elements:
 
     def close(self) -> None:
         """Undo all writes, and refuse any further use."""
-        self._undo()
+        if self._before:
+            self._undo()
         self.rows = self.access = _ENDED
         if not self.is_writable:
             self._objects.clear()

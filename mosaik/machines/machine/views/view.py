@@ -107,9 +107,7 @@ class ContainerView:
     def __new__(cls, *arguments: Any, **named: Any) -> Any:
         if not arguments or type(arguments[0]) is not Elements:
             return cls.stands_for(*arguments, **named)
-        self = object.__new__(cls)
-        self._elements = arguments[0]  # type: ignore[misc]  # Each subclass has the slot.
-        return self
+        return view_of(cls, arguments[0])
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -156,6 +154,13 @@ class ContainerView:
         elements, place = self._elements, self._place_of(key)
         cell = elements.access.encode(stored_key(key, place), f"{elements.where}[key]")
         elements.put(place, cell, value)
+
+
+def view_of(cls: type[ContainerView], elements: Elements) -> Any:
+    """Return a new view of rows. It runs no `__init__`, and is faster than calling the class."""
+    view: Any = object.__new__(cls)
+    view._elements = elements
+    return view
 
 
 def elements_of(view: ContainerView) -> Elements:
