@@ -11,7 +11,10 @@ import gc
 import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import Enum
 from pathlib import Path
 from random import randrange
 from statistics import median
@@ -38,6 +41,8 @@ __all__ = ["run", "snapshot_stalls", "start_group", "take_turn"]
 OUTSTANDING: Final = 256
 #: The two groups take turns of this many seconds, so that both see the same background load.
 _TURN: Final = 0.25
+#: One command inserts this many rows, which is well within its time limit.
+_FILL_ROWS: Final = 500
 _NAMES: Final = [f"key-{number:012}" for number in range(KEYS)]
 
 
@@ -150,9 +155,17 @@ async def take_turn(group: Group[Any, Any, Any], build: Callable[[str], Any]) ->
     return _Turn(count / (time.perf_counter() - started), (time.process_time() - cpu) / count * 1e6)
 
 
+class _Status(Enum):
+    OPEN = "open"
+    CLOSED = "closed"
+
+
 @dataclass
 class _Account:
-    balance: int
+    balance: Decimal = Decimal("0.00")
+    status: _Status = _Status.OPEN
+    opened: datetime = datetime(2026, 1, 1, tzinfo=UTC)
+    tags: list[str] = field(default_factory=lambda: ["new"])
 
 
 class _Large(Machine, name="large"):
@@ -165,7 +178,7 @@ class _Large(Machine, name="large"):
             if attribute == "texts":
                 self.texts[key] = key.upper()
             else:
-                self.accounts.setdefault(key, _Account(0)).balance += 1
+                self.accounts.setdefault(key, _Account()).balance += 1
 
 
 async def _snapshot_row(attribute: str, label: str, keys: int) -> str:
@@ -176,8 +189,8 @@ async def _snapshot_row(attribute: str, label: str, keys: int) -> str:
     async with Network("bench", listen="127.0.0.1:0") as network:
         builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
         async with builder.with_state_machine(_Large()).join() as group:
-            for start in range(0, keys, 10_000):
-                await group.execute(_Large.write(attribute, start, min(keys, start + 10_000)))
+            for start in range(0, keys, _FILL_ROWS):
+                await group.execute(_Large.write(attribute, start, min(keys, start + _FILL_ROWS)))
             for _ in range(3):
                 gc.collect()  # Filling the state has made a full collection due.
                 stalls, started = [0.0], time.perf_counter()
