@@ -354,7 +354,9 @@ class StateMachine(ABC, Generic[C, Q, R]):
         It runs on a worker thread and may block. No other method is called until it returns.
 
         Args:
-            chunks: The chunks that `snapshot` produced on any member, unchanged and in order.
+            chunks: The chunks that `snapshot` produced on any member, unchanged and in order. The
+                iteration raises if the file is corrupt or unreadable. Another `restore` or a `reset`
+                then precedes any further use.
 
         Raises:
             Exception: Any exception stops the group on this node. Nothing is deleted.

@@ -120,7 +120,7 @@ class SnapshotArchive:
                 while decoder.has_record():
                     for chunk in await run_in_thread(decoder.record):
                         yield chunk
-        decoder.finish()
+        self._finish(decoder)
 
     def read_raw(self, ref: SnapshotRef, offset: int = 0) -> AsyncGenerator[bytes, None]:
         """Yield the stored bytes from `offset` on, without checking them."""
@@ -161,19 +161,21 @@ class SnapshotArchive:
             raise
         if is_replaceable:
             self._failed_checks = 0
-        if ending:
-            self._endings[ref.name] = ending
         return None
 
     async def list(
-        self, on_unreadable: Callable[[Exception], None] = lambda _: None
+        self, on_unreadable: Callable[[Exception], None] = lambda _: None, skip: Container[str] = ()
     ) -> builtins.list[SnapshotRef]:
-        """Return the valid snapshots, oldest first. Read each in full, and report those that cannot be."""
+        """Return the valid snapshots, oldest first. Read each in full, and report those that cannot be.
+
+        The names in ``skip`` are neither read nor returned.
+        """
         refs: builtins.list[SnapshotRef] = []
         for name in sorted(await self.watch.wait(self.store.names(self._prefix))):
             try:
-                with suppress(InvalidSnapshot):
-                    refs.append(await self._scan(name, None))
+                if name not in skip:
+                    with suppress(InvalidSnapshot):
+                        refs.append(await self._scan(name, None))
                 self._unread.discard(name)
             except SnapshotUnavailable as error:
                 self._unread.add(name)
@@ -246,7 +248,13 @@ class SnapshotArchive:
         async with aclosing(self.watch.get(name)) as blocks:
             async for block in blocks:
                 await _check_block(decoder, block)
-        return decoder.finish()
+        return self._finish(decoder)
+
+    def _finish(self, decoder: Decoder) -> SnapshotRef:
+        """Check that a stored file was read to its end, and spare `find_fault` another read."""
+        ref = decoder.finish()
+        self._endings[ref.name] = decoder.last_checksum
+        return ref
 
 
 async def _check_block(decoder: Decoder, block: bytes) -> None:

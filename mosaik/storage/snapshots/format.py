@@ -160,6 +160,8 @@ class Decoder:
         self._stored, self._plain = _Tally(), _Tally()
         self._header: Header | None = None
         self._has_ended = False
+        self.last_checksum = b""
+        """The checksum of the last decoded record."""
 
     @property
     def header(self) -> Header | None:
@@ -191,6 +193,7 @@ class Decoder:
         checksum = self._stored.digest()[:_CHECKSUM_SIZE]
         if self._take(_CHECKSUM_SIZE) != checksum:
             raise self._invalid(f"is corrupt: the record at byte {offset} fails its checksum")
+        self.last_checksum = checksum
         if self._expected is not None and self._stored.size > self._expected.size:
             raise self._invalid(f"is longer than the expected {self._expected.size} bytes")
         if kind not in ((_HEADER,) if self._header is None else (_BLOCK, _END)):

@@ -6,6 +6,10 @@ A snapshot is a series of chunks:
 2. Chunks with the rows of the session table. An empty one ends them.
 3. The chunks of the state machine, unchanged.
 
+A restore reads the file once, and verifies it on the way. Each chunk has passed a checksum before the machine
+gets it. Only the end shows that the file is complete and the expected one, so the last chunk is held back
+until then. If the machine stops early or raises, the rest is read without it.
+
 A thread that runs the machine's code cannot be stopped. A cancelled job therefore waits for it, so
 that the machine is idle when the job has ended.
 """
@@ -168,11 +172,23 @@ class _Feed:
         except Exception as error:  # noqa: BLE001 - `restore` raises it
             self.error = error
 
+    @property
+    def has_ended(self) -> bool:
+        return self.is_complete or self.error is not None
+
+    async def finish(self) -> None:
+        """Skip the remaining chunks, and raise ``error``, even if the machine has caught it before."""
+        while not self.has_ended:
+            self._ready.clear()
+            await self.read(_BATCH_BYTES)
+        if self.error is not None:
+            raise self.error
+
     def __iter__(self) -> Iterator[bytes]:
         return self
 
     def __next__(self) -> bytes:
-        if not (self._ready or self.is_complete or self.error):
+        while len(self._ready) <= 1 and not self.has_ended:  # A single chunk may be the last.
             asyncio.run_coroutine_threadsafe(self.read(_BATCH_BYTES), self._loop).result()
         if self.error is not None:
             raise self.error
@@ -184,7 +200,7 @@ class _Feed:
 async def read_sessions(
     machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef
 ) -> list[SessionState]:
-    """Return the sessions of a verified snapshot, and leave the machine as it is. See `restore`."""
+    """Verify a snapshot and return its sessions. Leave the machine as it is."""
     return (await _read(machine, archive, snapshot, lambda _: None)).sessions
 
 
@@ -194,7 +210,7 @@ async def restore(
     snapshot: SnapshotRef,
     isolation: Isolation | None = None,
 ) -> Restored:
-    """Restore a machine from a verified snapshot. After an error, its state is undefined."""
+    """Verify a snapshot while restoring a machine from it. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
     consume = internals_of(machine).restore or machine.restore
     return await _read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
@@ -229,16 +245,14 @@ async def _read(
         try:
             sessions = await _run_with_feed(work, feed)
         except ApplyError:
-            if feed.error is None:
-                raise
-            raise feed.error from None
-    if feed.error is not None:  # The machine caught it.
-        raise feed.error
+            await feed.finish()  # The machine is at fault only if the file is not.
+            raise
+        await feed.finish()
     return Restored(sessions, feed.size)
 
 
 async def _run_with_feed(work: Callable[[], list[SessionState]], feed: _Feed) -> list[SessionState]:
-    if feed.is_complete or feed.error is not None:
+    if feed.has_ended:
         return await run_to_completion(run_in_thread(work))
     # This thread waits for reads that run in the shared pool. If it ran there too, a few groups
     # that restore at once would occupy the whole pool and deadlock.

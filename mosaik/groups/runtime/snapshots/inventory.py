@@ -218,7 +218,7 @@ class Inventory:
     async def scan(self, cluster_id: bytes) -> list[Exception]:
         """Add the stored snapshots from which the log continues to `valid`. Return the read errors."""
         errors: list[Exception] = []
-        found = await self.archive.list(errors.append)
+        found = await self.archive.list(errors.append, skip={each.name for each in self.valid})
         self._clusters.add(cluster_id)
         self._ahead = [each for each in found if await self._is_ahead(each, cluster_id)]
         for snapshot in found:

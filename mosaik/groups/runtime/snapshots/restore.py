@@ -7,7 +7,9 @@ if nothing is pruned, and last a peer. The group ends only if the files are know
 invalid. A store that cannot be read is retried without limit.
 
 `SnapshotManager` decides when to restore, and runs `Restorer.restore` as its one job. It suspends the
-applier before, and resumes it when it is told which snapshot was loaded.
+applier before, and resumes it when it is told which snapshot was loaded. So a file may turn out to be
+invalid halfway through: nothing serves that state, and the next attempt replaces it. Only a machine with its
+own durable state has the file verified beforehand, because half a restore would outlive the process.
 """
 
 import asyncio
@@ -29,6 +31,7 @@ from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.groups.runtime.snapshots.inventory import Inventory, index_of
+from mosaik.groups.runtime.snapshots.resume import may_be_durable
 from mosaik.groups.runtime.snapshots.store_choice import why_no_snapshots
 from mosaik.primitives.hard_state import SnapshotRef
 
@@ -154,7 +157,8 @@ class Restorer:
         where = f"in the snapshot at index {index_of(snapshot)}"
         self._code.require(snapshot.metadata.machine, where)
         try:
-            await inventory.archive.verify(snapshot)
+            if may_be_durable(self._machine):
+                await inventory.archive.verify(snapshot)
             await inventory.refuse_old(snapshot)
             restored = await contents.restore(
                 self._machine, inventory.archive, snapshot, self._port.isolation

@@ -102,7 +102,6 @@ async def find_resume_point(
         if archive is None:
             return "the node has no snapshot store"
         try:
-            await archive.verify(snapshot)
             rows = await contents.read_sessions(machine, archive, snapshot)
             scan.sessions.load(rows, limits_after(snapshot.metadata))
         except (InvalidSnapshot, SnapshotUnavailable, OSError) as error:

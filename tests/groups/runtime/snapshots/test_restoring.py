@@ -16,6 +16,8 @@ from mosaik.errors import InvalidSnapshot, ResultUnavailable, SnapshotUnavailabl
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.machines import ApplyContext, Counter, Map
 from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.storage.snapshots import archive
+from mosaik.storage.snapshots.file import FileSnapshotStore
 from tests.groups.runtime.snapshots.harness import (
     ONE,
     VALUE,
@@ -81,11 +83,50 @@ async def test_unusable_snapshot_is_replaced_by_older_one_or_whole_log(
         await until(lambda: newest not in files(tmp_path) and len(files(tmp_path)) == snapshots)
 
 
+async def test_start_reads_each_snapshot_once(tmp_path: Path) -> None:
+    sizes = {file.name: file.stat().st_size for file in await fill(tmp_path, 2)}
+    read = dict.fromkeys(sizes, 0)
+
+    class CountingStore(FileSnapshotStore):
+        async def get(self, name: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+            async for block in super().get(name, offset):
+                if offset != sizes[name] - archive._ENDING:  # Each periodic check reads the ending.
+                    read[name] += len(block)
+                yield block
+
+    async with running(tmp_path, store=CountingStore(tmp_path / "snapshots")) as group:
+        await group._running.snapshots.wait_for_scan()
+        assert await group._running.snapshots.find_lost() == []
+    assert read == sizes
+
+
 @pytest.mark.slow
-async def test_snapshot_is_verified_before_machine_sees_any_of_it(tmp_path: Path) -> None:
-    (file,) = await fill(tmp_path, 1, Probe(padding=60), keep=1)
+@pytest.mark.parametrize("snapshots", [1, 2])
+async def test_half_restored_state_is_replaced_before_any_query(
+    tmp_path: Path, snapshots: int
+) -> None:
+    *_, newest = await fill(tmp_path, snapshots, Probe(padding=60))
+    newest.write_bytes(newest.read_bytes()[:-1])
+    machine = Probe(padding=60)
+    machine.in_restore = gate = Gate()
+    async with running(tmp_path, machine, online=False) as group:
+        await gate.reached.wait()
+        weak = group.query(VALUE, Consistency.WEAK)
+        gate.open()
+        assert await weak == (snapshots - 1) * 10
+        await group.when().online()
+        assert (await group.query(VALUE), machine.applied) == (snapshots * 10 + 5, 15)
+
+
+@pytest.mark.slow
+async def test_snapshot_is_verified_before_durable_machine_sees_any_of_it(tmp_path: Path) -> None:
+    class Durable(Probe):
+        def last_applied(self) -> None:
+            return None
+
+    (file,) = await fill(tmp_path, 1, Durable(padding=60), keep=1)
     file.write_bytes(file.read_bytes()[:-1])
-    machine, restores = Probe(padding=60), list[None]()
+    machine, restores = Durable(padding=60), list[None]()
     machine.in_restore = lambda: restores.append(None)
     async with running(tmp_path, machine, online=False) as group:
         cause = await cause_of_end(group)
@@ -127,8 +168,10 @@ async def test_snapshot_in_newer_layout_is_not_restored(
 
 
 @pytest.mark.slow
-async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) -> None:
-    (file,) = await fill(tmp_path, 1, keep=1)
+@pytest.mark.parametrize("padding", [0, 150])
+async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path, padding: int) -> None:
+    """With padding, the machine has restored a part when the fault is found."""
+    (file,) = await fill(tmp_path, 1, Probe(padding=padding), keep=1)
     data = file.read_bytes()
     corrupt(file)
 
@@ -139,7 +182,7 @@ async def test_corrupt_snapshot_is_replaced_through_peer_hook(tmp_path: Path) ->
         await group._running.snapshots.receive(recorded, blocks())
         return True
 
-    async with running(tmp_path, online=False) as group:
+    async with running(tmp_path, Probe(padding=padding), online=False) as group:
         group._running.snapshots.restorer.fetch_from_peer = fetch
         await group.when().online()
         assert await group.query(VALUE) == 15
