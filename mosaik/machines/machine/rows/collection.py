@@ -10,6 +10,9 @@ changes, and the two sides may be used by different threads.
 
 Where a key does not determine its place, as in a dict, an index maps the key's *identity* to the place. The
 index is derived from the rows, and is shared in the same way, in shards.
+
+Columns and shards hold only numbers, strings and bytes, so they are in no reference cycle. They are hidden
+from the garbage collector, which would otherwise visit every row in each full collection.
 """
 
 from bisect import bisect_left, bisect_right
@@ -18,6 +21,8 @@ from operator import length_hint
 from typing import Any, Final
 
 import msgspec
+
+from mosaik._util.untracked import untrack
 
 #: A key or a value as a row holds it. Bytes are an encoded value, and anything else stands for itself.
 Cell = bytes | str | int | float | bool | None
@@ -45,6 +50,11 @@ class _Leaf(msgspec.Struct, gc=False):
     places: list[Any]
     keys: list[Cell]
     values: list[Cell]
+
+    def __post_init__(self) -> None:
+        untrack(self.places)
+        untrack(self.keys)
+        untrack(self.values)
 
 
 class Collection:
@@ -223,6 +233,7 @@ class Collection:
         number = hash(identity) % _SHARDS
         if (shard := self._own_shards.get(number)) is None:
             shard = self._shards.get(number, _NO_SHARD).copy()
+            untrack(shard)
             self._shards[number] = self._own_shards[number] = shard
         return shard
 
