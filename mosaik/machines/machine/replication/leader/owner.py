@@ -59,6 +59,7 @@ class MachineLeader:
             machine, runner, applier, self._spawn, self._on_failed, allows, port.traces
         )
         self._resigned_term = 0
+        self._owes_pause = False
         self._paused_until = -inf
 
     def submit(
@@ -84,7 +85,7 @@ class MachineLeader:
         self.evaluator.drop_tip()
 
     def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
-        if not self.evaluator.has_work or now < self._paused_until:
+        if not self.evaluator.has_work or self._owes_pause or now < self._paused_until:
             return None
         if self._applier.is_suspended:
             self._resign_for_ready_member(core.view.term)
@@ -92,8 +93,7 @@ class MachineLeader:
         proposal = self.evaluator.step(position, now, self._port.settings)
         if proposal is None:
             return None
-        if (end := self._loop.time()) > now + _LONG_SLICE:
-            self._paused_until = end + _PAUSE
+        self._owes_pause = self._loop.time() > now + _LONG_SLICE
         token = self._port.expect(partial(_send_replies, proposal))
         return Submit(token, proposal.payloads, proposal.kind, proposal.is_forwarded, position)
 
@@ -107,6 +107,11 @@ class MachineLeader:
         port = self._port
         if port.core is None or not port.core.view.is_leader:
             return
+        if self._owes_pause:
+            # The pause counts from when the messages can leave. After a cluster's first command, they
+            # wait for its write. Further slow commands would add up to a silence that causes an election.
+            self._paused_until = self._loop.time() + _PAUSE
+            self._owes_pause = port.core.is_holding_messages
         if self.evaluator.has_work:
             deadline = max(self.evaluator.deadline, self._paused_until)
             if deadline <= self._loop.time():
