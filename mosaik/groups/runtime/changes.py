@@ -12,7 +12,7 @@ from mosaik._util.validation import did_you_mean
 from mosaik.consensus import LAST_VOTER, ChangeSettings, Done, Leave, Refused, TransferLeadership
 from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, VersionNotInForce
 from mosaik.groups.bonds.versions import PROTOCOL_0_11
-from mosaik.groups.config import SETTINGS, ConsensusConfig
+from mosaik.groups.config import LEASES_NEED_UPGRADE, SETTINGS, ConsensusConfig
 from mosaik.groups.runtime.closing import drain_requests
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.primitives.membership import Configuration
@@ -166,22 +166,15 @@ async def _try_reconfigure(
             return current
         _require_feasible(configuration, wanted)
         _require_reversible(wanted, known=(declared, current))
-        if wanted.read_lease and not current.read_lease:
-            _require_lease_support(running)
+        starts_leases = wanted.read_lease and not current.read_lease
+        if starts_leases and not running.host.activation.protocol.allows(PROTOCOL_0_11):
+            raise VersionNotInForce(LEASES_NEED_UPGRADE)
         if running.view is not None:
             running.port.push(ChangeSettings(index, wanted.settings()))
     with suppress(TimeoutError):
         async with asyncio.timeout(running.settings.heartbeat_interval):
             await running.state.applied.until(lambda now: now != applied)
     return None
-
-
-def _require_lease_support(running: RunningGroup) -> None:
-    if not running.host.activation.protocol.allows(PROTOCOL_0_11):
-        raise VersionNotInForce(
-            "read_lease needs mosaik 0.11 on every member. Upgrade and start them all, or remove "
-            "those that cannot be upgraded, and repeat the call"
-        )
 
 
 def _require_feasible(configuration: Configuration, wanted: ConsensusConfig) -> None:

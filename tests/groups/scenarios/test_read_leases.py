@@ -133,6 +133,7 @@ def test_forced_cluster_keeps_a_declared_lease() -> None:
     assert kept_settings(Configuration(settings=settings)) == settings
 
 
-def test_lease_in_milliseconds_is_refused() -> None:
+@pytest.mark.parametrize("seconds", [100, 0.0001, -1])
+def test_lease_out_of_range_is_refused(seconds: float) -> None:
     with pytest.raises(ConfigError, match="durations are in seconds"):
-        ConsensusConfig(read_lease=100)
+        ConsensusConfig(read_lease=seconds)
