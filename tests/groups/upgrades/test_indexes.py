@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import ConfigError, DuplicateKey, GroupMismatch, VersionNotInForce
+from mosaik.groups import Consistency
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.indexes.recorded import indexes_in_force
 from mosaik.testing import MachineHarness
@@ -45,6 +46,11 @@ async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(node
         await run(node, TWINS)
     await node.group.close()
     assert isinstance(await node.failure(OLD()), GroupMismatch)
+
+
+async def test_weak_query_before_the_first_entry_reads_an_index(nodes: Nodes) -> None:
+    group = (await nodes.add()).start(INDEXED(), bootstrap_expect=3)
+    assert await group.query(INDEXED.read("len(self.by)"), Consistency.WEAK) == "0"
 
 
 @pytest.mark.slow

@@ -304,7 +304,11 @@ class Runner:
         if not (indexes := self.definition.state.indexes):
             return
         if self.query_context is not None:
-            transaction.keep_indexes(IndexScope(indexes, self.record.version))
+            # Before the first entry, a weak query sees the initial state, which no `prepare` has indexed.
+            access = transaction.access
+            is_initial = access.is_query and not (access.rows.heads or self.record.schema)
+            scanned = indexes.keys() if is_initial else ()
+            transaction.keep_indexes(IndexScope(indexes, self.record.version, scanned))
         else:  # Without a group, no `prepare` builds them.
             transaction.keep_indexes(IndexScope(indexes, self._machine.version, indexes, indexes))
 
