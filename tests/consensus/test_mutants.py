@@ -58,6 +58,8 @@ ELSEWHERE = {
     Property.ADMITTED_RUN,
     Property.COMMITTED_RUNS,
     Property.WHOLE_MIGRATION,
+    Property.TASK_RUN,
+    Property.TASK_RESULT,
 }
 
 

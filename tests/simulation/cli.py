@@ -68,7 +68,7 @@ class _Kind(NamedTuple):
     "--exceptions", is_flag=True, help="Send commands that raise in every seed, not one in five."
 )
 @click.option(
-    "--machine", is_flag=True, help="Run a Machine with random code, timers and migrations."
+    "--machine", is_flag=True, help="Run a Machine with random code, timers, tasks and migrations."
 )
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")

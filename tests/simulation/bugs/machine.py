@@ -14,11 +14,14 @@ from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
 from mosaik.machines.machine.evaluation.runner import Draft, Runner
 from mosaik.machines.machine.evaluation.transaction import Workspace
+from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
 from mosaik.machines.machine.replication.leader.tip import Tip
+from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import EntryKind
 from tests.planting import edits, returns, skips
 from tests.simulation import Property, Scenario
@@ -159,6 +162,35 @@ def failed_timer_keeps_its_due_time(patch: pytest.MonkeyPatch) -> None:
 def failed_timer_is_dropped(patch: pytest.MonkeyPatch) -> None:
     """It is removed, as if its command had been rejected."""
     returns(Draft.retry_timer, []).plant(patch)
+
+
+@machine_bug(Property.TASK_RUN, seeds=3)
+def rejected_command_keeps_its_tasks(patch: pytest.MonkeyPatch) -> None:
+    """Only its other effects are discarded."""
+    edits(
+        Runner._evaluate,
+        "self._encode_result(detach(rejection))",
+        "self._encode_result(detach(rejection)), lifecycle.requested_changes("
+        "transaction.access.rows, transaction.tasks, check, ends_task=False)",
+    ).plant(patch)
+
+
+@machine_bug(Property.TASK_RESULT, seeds=3)
+def task_outlives_its_returned_command(patch: pytest.MonkeyPatch) -> None:
+    """The entry that applies the command leaves the run, so the leader proposes it again."""
+    edits(FinishRun.apply, "lifecycle.finish(store, task, now_ms)", "pass").plant(patch)
+
+
+@machine_bug(Property.LIVENESS, seeds=5)
+def lost_run_is_not_repeated(patch: pytest.MonkeyPatch) -> None:
+    """A new leader waits for the tasks that an earlier one has started."""
+    returns(TaskWorker._adopt, True).plant(patch)
+
+
+@machine_bug(Property.COMMITTED_RUNS, Property.TIP, seeds=3)
+def index_misses_a_change_in_place(patch: pytest.MonkeyPatch) -> None:
+    """A record keeps its entry if a command modifies it after a lookup."""
+    skips(Tracker._follow_fields).plant(patch)
 
 
 @machine_bug(Property.ADMITTED_RUN, seeds=3)

@@ -27,6 +27,7 @@ from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionOp, caller_of, split_effects, unwrap
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.reference_map import ReferenceSessions
+from tests.simulation.checks.reference_tasks import ReferenceTasks
 from tests.simulation.checks.release import Addition, Release, defaults_of, release_of
 from tests.simulation.checks.versions import newest_record
 from tests.simulation.checks.violation import Property
@@ -96,6 +97,7 @@ class Contents(NamedTuple):
     """The state of the machine, as the code of ``release`` reads it.
 
     An added value is None if that code lacks it. In the model's own states, None stands for the default.
+    Those states also lack the index ``by_token``, which must equal a scan of the seats.
     """
 
     seats: tuple[Seat, ...] = ()
@@ -106,6 +108,8 @@ class Contents(NamedTuple):
     donations: int = 0
     waiting: int | None = None
     release: Release = Release()
+    receipts: int = 0
+    by_token: tuple[tuple[tuple[int, int], int], ...] = ()
 
 
 class Run(NamedTuple):
@@ -157,6 +161,7 @@ class ReferenceOffice:
         self.tips: Final[dict[int, int | None]] = {}
         self.events: Final[dict[int, int]] = {}
         self.timers: Final[dict[str, tuple[int, Call, int]]] = {}
+        self.tasks: Final = ReferenceTasks(ledger)
         self.initial_additions = Addition.NONE
         self.holds_resale: Final = set[int]()
         self.revoked: Final = set[str]()
@@ -240,6 +245,9 @@ class ReferenceOffice:
             self._skip(entry, "known key" if header.key else "out of sequence")
         elif (command := msgspec.msgpack.decode(payload))[NAME_FIELD] == "@timer":
             self._fire(entry, command["key"])
+        elif command[NAME_FIELD].startswith("@"):
+            receipt = self.tasks.follow(entry.cursor, command[NAME_FIELD])
+            self._state = self._state._replace(receipts=self._state.receipts + receipt)
         else:
             arguments = (command.get(name) for name in Call._fields[:-1])
             call = Call._make((*arguments, command[NAME_FIELD] == "resell"))
@@ -359,6 +367,7 @@ class ReferenceOffice:
             waiting=stored.get(Addition.ATTRIBUTE),
         )
         self._emit(run.token)
+        self.tasks.on_sold(run.token)
         if call.later is not None:
             has_tip = Addition.ARGUMENT in self._in_force and not call.is_resale
             tip = release.default if has_tip else None
@@ -389,7 +398,8 @@ def _as_read(state: Contents, defaults: dict[Addition, int], release: Release) -
         it._replace(row=_read(Addition.FIELD, it.row, defaults, release)) for it in state.seats
     )
     waiting = _read(Addition.ATTRIBUTE, state.waiting, defaults, release)
-    return state._replace(seats=tuple(seats), waiting=waiting, release=release)
+    by_token = tuple(sorted(((it.token, it.number), it.number) for it in state.seats))
+    return state._replace(seats=tuple(seats), waiting=waiting, release=release, by_token=by_token)
 
 
 def _caller_of(entry: Entry[Any]) -> str:

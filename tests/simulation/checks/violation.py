@@ -67,6 +67,8 @@ class Property(StrEnum):
     ADMITTED_RUN = "Exactly the Admitted Commands Run"
     COMMITTED_RUNS = "Only Committed Runs Are Seen"
     WHOLE_MIGRATION = "No Snapshot within a Migration"
+    TASK_RUN = "Only Committed Tasks Run"
+    TASK_RESULT = "Returned Command Is Applied Once"
 
     # Clients of a `KeyValue` group.
     COUNTER = "Counter Is Exact"

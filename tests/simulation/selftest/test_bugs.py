@@ -69,6 +69,8 @@ def test_every_end_to_end_property_detects_some_bug() -> None:
         Property.ADMITTED_RUN,
         Property.COMMITTED_RUNS,
         Property.WHOLE_MIGRATION,
+        Property.TASK_RUN,
+        Property.TASK_RESULT,
         Property.FITTING_CODE_RUNS,
         Property.RECORDED_DEFAULT,
     }

@@ -30,6 +30,9 @@ from mosaik.errors import (
     VersionNotInForce,
 )
 from mosaik.groups import Consistency, Group
+from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.tasks.commands import RetryTasks
+from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.protocol.events import EventRequest
 from mosaik.primitives.access import Access
 from mosaik.primitives.position import Applied
@@ -345,14 +348,28 @@ class OfficeWorkload:
     # -- the end of a run ---------------------------------------------------------------------------
 
     def drain(self) -> None:
-        """Run until every call is answered and every timer has fired. The group must have recovered."""
+        """Run until all calls, timers and tasks have ended. The group must have recovered."""
         world = self._world
         deadline = world.now + _FINISH_TIMEOUT
-        while (self._unanswered() or self._model.timers) and world.now < deadline:
+        while self._has_work() and world.now < deadline:
+            if (leader := world.random_leader()) is not None and leader.is_serving:
+                self._start_on(leader, self._retry_failed_tasks)
             world.run_for(_POLL_SECONDS)
         calls, timers = self._unanswered(), self._model.timers
         world.require(not calls, Property.ANSWERED, f"these calls never complete: {calls}")
         world.require(not timers, Property.LIVENESS, f"these timers never fire: {timers}")
+        sales = self._model.tasks.pending
+        world.require(not sales, Property.LIVENESS, f"the tasks of these sales never end: {sales}")
+
+    def _has_work(self) -> bool:
+        return bool(self._unanswered() or self._model.timers or self._model.tasks.pending)
+
+    async def _retry_failed_tasks(self, group: _Member) -> None:
+        """Do what ``mosaik task retry --failed`` does."""
+        runner = runner_of(group._running.host.machine)
+        assert runner is not None
+        if failed := [each.id for each in TaskStore(runner.rows).failed()]:
+            await group._requests.execute(RetryTasks(failed))
 
     def _unanswered(self) -> list[str]:
         return [name for task, name in self._calls.items() if not task.get_loop().is_closed()]

@@ -8,8 +8,8 @@ from enum import Enum
 from functools import cache
 from typing import Annotated, Any, ClassVar, Final
 
-from mosaik import Machine, Rejected, Retired, Since, Table, command, query
-from mosaik.machines import ApplyContext
+from mosaik import IndexOf, Machine, Rejected, Retired, Since, Table, TaskRun, command, query, task
+from mosaik.machines import ApplyContext, Command
 from tests.simulation.checks import MonitoredNode
 from tests.simulation.checks.reference_office import (
     ADDED_VALUES,
@@ -23,6 +23,7 @@ from tests.simulation.checks.reference_office import (
     Seat,
     action_of,
 )
+from tests.simulation.checks.reference_tasks import is_delivered, is_faulty
 from tests.simulation.checks.release import Addition, Release
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
@@ -34,9 +35,25 @@ _SPIN_SECONDS: Final = 0.2
 _SLEEP_SECONDS: Final = 1.2
 #: The fraction of migrations that raise, once the cluster has had a sale.
 _MIGRATION_FAILURE_RATE: Final = 0.15
+#: Each run of a task draws one of these durations. The last exceeds its timeout.
+_DELIVERY_SECONDS: Final = (0.0, 0.0, 0.05, 0.3, 0.3, 0.8, 0.8, 2.0)
+_DELIVERY_FAILURE_RATE: Final = 0.15
 
 
-class BoxOffice(Machine):
+@task(attempts=2, timeout=1.0, backoff=0.1, concurrency=3)
+async def deliver(task_run: TaskRun, sale: int) -> Command[None]:
+    run, node = _process()
+    model = run.office(node.cluster_id)
+    with run.checking():
+        model.catch_up()
+        model.tasks.on_run(sale, task_run.id, task_run.attempt)
+    await asyncio.sleep(run.entropy.choice(_DELIVERY_SECONDS))  # virtual time
+    if run.entropy.random() < _DELIVERY_FAILURE_RATE:
+        raise ConnectionError(f"token {sale}")
+    return BoxOffice.confirm(sale, run.entropy.getrandbits(31))
+
+
+class BoxOffice(Machine, tasks=[deliver]):
     """What all releases share; see `office_of`.
 
     It sells seats under random tokens. Each process has its own ``price``, as if its code differed.
@@ -49,6 +66,7 @@ class BoxOffice(Machine):
     recent: deque[int] = deque(maxlen=RECENT_SALES)
     archive: Table[int, int] = Table()
     takings: int = 0
+    receipts: int = 0
 
     def __init__(self, price: int = 0) -> None:
         self._price = price
@@ -103,12 +121,23 @@ class BoxOffice(Machine):
         self.recent.append(token)
         self.takings += self._price + (call.tip or 0)
         self.emit("", token)
+        if is_delivered(token):
+            deliver.using(queue="by post" if seat == 0 else None).enqueue(token)
         if call.later is not None:
             timer = self.command_for(Call(0, seat, call.later, is_resale=call.is_resale))
             self.schedule(timer, after=(1 + token % 500) / 1000, key=str(seat))
 
+    @command
+    def confirm(self, sale: int, receipt: int) -> None:
+        run, node = _process()
+        run.office(node.cluster_id).tasks.confirmations[self.context.cursor] = sale, receipt
+        self.receipts += receipt
+        if is_faulty(receipt):
+            raise ZeroDivisionError(f"token {sale}")
+
     @query
     def contents(self) -> Contents:
+        office: Any = self  # An index needs the class of the seats, which each release defines.
         seats = tuple(
             Seat(number, it.token, it.sales, getattr(it, "row", None), it.kind.name == "BOX")
             for number, it in self.seats.items()
@@ -122,6 +151,8 @@ class BoxOffice(Machine):
             getattr(self, "donations", 0),
             getattr(self, "waiting", None),
             self.release,
+            self.receipts,
+            tuple(office.by_token.items()),
         )
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
@@ -171,6 +202,7 @@ def office_of(code: Release) -> type[BoxOffice]:
         seat_class: ClassVar[Any] = StoredSeat
 
         seats: OrderedDict[int, StoredSeat] = OrderedDict()
+        by_token: Annotated[Table[tuple[int, int], int], IndexOf("seats", "token")]
         if code.version == 2:
             donations: Annotated[int, Since(2)] = 0  # pyright: ignore[reportRedeclaration]
         elif code.version == 3:

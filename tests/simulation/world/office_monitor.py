@@ -119,7 +119,8 @@ class OfficeMonitor:
             ledger.counts["tips compared"] += 1
             self._require_equal(Property.TIP, index, state, self._tips.pop(key))
         assert isinstance(host.machine, BoxOffice)
-        if applier.mismatch is None:  # Otherwise the node runs no query, and is about to stop.
+        # Otherwise the node runs no query: it is about to stop, or its first migration has not ended.
+        if applier.is_prepared:
             self._check_contents(host.machine, index)
 
     def _check_contents(self, machine: BoxOffice, index: int) -> None:

@@ -1,0 +1,71 @@
+"""A model of the simulated `Machine`'s tasks, which is a part of `ReferenceOffice`.
+
+Some sales enqueue a delivery, known by the sale's token. Each run of that task draws a *receipt*, and
+returns a command that adds it to the state. The model does not say which run must count, only that one does.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mosaik.primitives.position import Cursor
+from tests.simulation.checks.ledger import Ledger
+from tests.simulation.checks.violation import Property
+
+
+def is_delivered(sale: int) -> bool:
+    """Return True if the sale with this token enqueues a task."""
+    return sale % 7 == 0
+
+
+def is_faulty(receipt: int) -> bool:
+    """Return True if the command with this receipt raises, which fails its task."""
+    return receipt % 8 == 0
+
+
+class ReferenceTasks:
+    """The tasks of one cluster.
+
+    Attributes:
+        pending: The committed sales whose returned command has not been applied.
+        confirmations: The sale and the receipt of each run of a returned command, committed or not.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        self.pending: Final = set[int]()
+        self.confirmations: Final[dict[Cursor, tuple[int, int]]] = {}
+        self._ledger: Final = ledger
+        #: By committed sale: the task's id in each attempt.
+        self._runs: Final[dict[int, dict[int, str]]] = {}
+
+    def on_sold(self, sale: int) -> None:
+        """Follow a sale that has succeeded and is committed."""
+        if is_delivered(sale):
+            self.pending.add(sale)
+            self._runs[sale] = {}
+
+    def on_run(self, sale: int, task_id: str, attempt: int) -> None:
+        """Check the start of a task's function."""
+        ledger, detail = self._ledger, f"attempt {attempt} of {task_id} delivers {sale}"
+        ledger.require(sale in self._runs, Property.TASK_RUN, f"{detail}, which was never sold")
+        earlier = self._runs[sale]
+        is_new = attempt not in earlier and {*earlier.values()} <= {task_id}
+        ledger.require(is_new, Property.TASK_RUN, f"{detail}, after {earlier}")
+        ledger.counts["task runs repeated"] += bool(earlier)
+        earlier[attempt] = task_id
+
+    def follow(self, cursor: Cursor, name: str) -> int:
+        """Follow a committed internal command. Return the receipt that it adds to the state, or 0."""
+        ledger = self._ledger
+        ledger.counts["adoptions of tasks"] += name == "@adopt_tasks"
+        if cursor not in self.confirmations:
+            return 0
+        sale, receipt = self.confirmations[cursor]
+        detail = f"the delivery of {sale} is confirmed again at {cursor}"
+        ledger.require(sale in self.pending, Property.TASK_RESULT, detail)
+        if is_faulty(receipt):
+            ledger.counts["returned commands failed"] += 1
+            return 0
+        ledger.counts["tasks finished"] += 1
+        self.pending.remove(sale)
+        return receipt
