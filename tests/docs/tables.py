@@ -43,6 +43,8 @@ def _scenario_changes(bug: SimulatedBug) -> str:
         changes.append("`--coordination`")
     if bug.machine:
         changes.append("`--machine`")
+    if bug.leases:
+        changes.append("`--leases`")
     if bug.exceptions:
         changes.append("`--exceptions`")
     if len(bug.ignored) > 3:

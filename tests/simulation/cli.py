@@ -17,24 +17,26 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import progress_bar
 from tests.simulation import Scenario, SeedResult, Summary, run_seeds
 from tests.simulation.runner import (
+    MIN_LEASE_COVERAGE,
     min_coverage,
     replay_command,
     run_seed,
     scenario_for_seed,
     shrink,
 )
-from tests.simulation.scenario import CLIENT_FAULTS, FAULTS
+from tests.simulation.scenario import CLIENT_FAULTS, FAULTS, LEASE_FAULTS
 from tests.simulation.seeds import MIN_SEEDS
 
 
 class _Kind(NamedTuple):
-    """The options that select the kind of scenario. At most one is set."""
+    """The options that select the kind of scenario. At most one is set, apart from ``leases``."""
 
     quorum_loss: bool
     upgrades: bool
     coordination: bool
     exceptions: bool
     machine: bool
+    leases: bool
 
     def scenario(self, seed: int) -> Scenario:
         return scenario_for_seed(seed, **self._asdict())
@@ -70,6 +72,7 @@ class _Kind(NamedTuple):
 @click.option(
     "--machine", is_flag=True, help="Run a Machine with random code, timers, tasks and migrations."
 )
+@click.option("--leases", is_flag=True, help="Use read leases in every seed, not one in four.")
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
 @click.option("--faults", help="Comma-separated faults to inject (one seed only).")
@@ -105,6 +108,7 @@ def simulate(
     coordination: bool,
     exceptions: bool,
     machine: bool,
+    leases: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -121,8 +125,8 @@ def simulate(
     situations to be meaningful.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
-    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine)
-    if sum(kind) > 1:
+    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine, leases)
+    if sum(kind) - leases > 1:
         raise click.UsageError(
             "--quorum-loss, --upgrades, --coordination, --exceptions and --machine cannot be combined"
         )
@@ -152,7 +156,10 @@ def _run_many(
     def replay(seed: int) -> str:
         return replay_command(seed, kind.scenario(seed), quorum_loss=kind.quorum_loss)
 
-    summary, started = Summary(min_coverage(kind.scenario(first)), replay), time.monotonic()
+    minimums = min_coverage(kind.scenario(first))
+    if kind.leases and not kind.quorum_loss:
+        minimums = minimums | MIN_LEASE_COVERAGE
+    summary, started = Summary(minimums, replay), time.monotonic()
     with progress_bar("simulating", seeds, "seeds") as count:
         for result in run_seeds(kind.run, first, seeds, workers=workers):
             summary.add(result)
@@ -225,6 +232,8 @@ def _customize(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
     fault_list = changes.pop("faults", None)
     if fault_list is not None:
         known = {**FAULTS, **CLIENT_FAULTS} if scenario.coordination else FAULTS
+        if scenario.leases:
+            known = {**known, **LEASE_FAULTS}
         names = [name.strip() for name in fault_list.split(",") if name.strip()]
         for name in names:
             if name not in known:

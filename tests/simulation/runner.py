@@ -7,6 +7,7 @@ import traceback
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple, TextIO
 
 from tests.simulation.checks import Property, Violation
@@ -23,6 +24,7 @@ from tests.simulation.simulation import Simulation
 __all__ = [
     "MIN_COORDINATION_COVERAGE",
     "MIN_COVERAGE",
+    "MIN_LEASE_COVERAGE",
     "MIN_MACHINE_COVERAGE",
     "MIN_UPGRADE_COVERAGE",
     "ShrinkResult",
@@ -56,6 +58,16 @@ MIN_COVERAGE: Final = {
     "leaves": 0.05,
     "confirmed: transfer": 0.05,
     "confirmed: removal": 0.05,
+    "leased reads: leader": 1.0,
+    "leased reads: follower": 1.0,
+}
+#: What a batch must also reach if all its seeds have read leases.
+MIN_LEASE_COVERAGE: Final = {
+    "leased reads: leader": 3.0,
+    "leased reads: follower": 3.0,
+    "leases checked: leader": 50.0,
+    "leases checked: follower": 50.0,
+    "confirmed: read lease": 0.5,
 }
 #: The same for seeds with upgrades.
 MIN_UPGRADE_COVERAGE: Final = {
@@ -133,9 +145,10 @@ def scenario_for_seed(
     coordination: bool = False,
     exceptions: bool = False,
     machine: bool = False,
+    leases: bool = False,
 ) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
-    drawn = draw_scenario(random.Random(seed), quorum_loss=quorum_loss)
+    drawn = draw_scenario(random.Random(seed), quorum_loss=quorum_loss, leases=leases)
     if upgrades:
         return replace(
             drawn, upgrades=True, exceptions=False, snapshot_entries=drawn.snapshot_entries or 20
@@ -219,10 +232,12 @@ def replay_command(
     machine = scenario is not None and scenario.machine
     upgrades = scenario is not None and scenario.upgrades and not machine
     coordination = scenario is not None and scenario.coordination
-    drawn = scenario_for_seed(
-        seed, quorum_loss=quorum_loss, upgrades=upgrades, coordination=coordination, machine=machine
-    )
+    draw = partial(scenario_for_seed, seed, quorum_loss=quorum_loss)
+    leases = scenario is not None and scenario.leases and not draw().leases
+    drawn = draw(upgrades=upgrades, coordination=coordination, machine=machine, leases=leases)
     words = [f"--seed {seed}"]
+    if leases:
+        words.append("--leases")
     if quorum_loss:
         words.append("--quorum-loss")
     if upgrades:
@@ -233,7 +248,7 @@ def replay_command(
         words.append("--coordination")
     if scenario is not None and scenario.exceptions and not drawn.exceptions:
         words.append("--exceptions")
-        drawn = scenario_for_seed(seed, exceptions=True)
+        drawn = draw(exceptions=True, leases=leases)
     if scenario is not None and scenario != drawn:
         # Any override resets both minimums to zero, and one option is needed to trigger that.
         words += _overrides(scenario, drawn) or ["--min-commands 0"]

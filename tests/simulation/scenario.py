@@ -7,7 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from tests.simulation.checks.read_lease import CLOCK_RATES, READ_LEASES
+
 __all__ = [
+    "LEASE_FAULTS",
+    "with_leases",
     "CLIENT_FAULTS",
     "FAULTS",
     "RELIABLE",
@@ -63,12 +67,20 @@ CLIENT_FAULTS: Final[Mapping[str, float]] = {
     "client clock drift": 15.0,
     "client clock jump": 6.0,
 }
+#: The same for the faults that every scenario with `Scenario.leases` has.
+LEASE_FAULTS: Final[Mapping[str, float]] = {
+    "change read lease": 4.0,
+    "leadership transfer": 8.0,
+    "pause leader": 15.0,
+    "suspend": 12.0,
+    "clock drift": 8.0,
+}
 #: The member faults that every scenario with coordination has, and those that it keeps if drawn.
 _COORDINATION_FAULTS: Final = ("crash leader", "isolate leader", "pause leader", "clock jump")
 _OPTIONAL_COORDINATION_FAULTS: Final = (
     *("crash", "power failure", "shutdown", "pause", "clock drift", "slow disk"),
     *("partition", "one-way partition", "slow network", "connection reset"),
-    *("leadership transfer", "join", "slow leader disk"),
+    *("leadership transfer", "join", "slow leader disk", "change read lease"),
 )
 
 #: A node count that is larger than any simulated group.
@@ -141,6 +153,8 @@ class Scenario:
         companion: Run a second group on the same connections. The simulated group then becomes
             quiescent whenever it is idle.
         machine: Run a `Machine` instead of `Map`. See `with_machine`.
+        leases: Use read leases, with more queries and clocks of different rates. See `with_leases`.
+        read_lease: The duration that the nodes declare. With 0, only an operator turns leases on.
     """
 
     nodes: int = 3
@@ -167,6 +181,8 @@ class Scenario:
     coordination: bool = False
     companion: bool = False
     machine: bool = False
+    leases: bool = False
+    read_lease: float = 0.0
 
     @property
     def has_map(self) -> bool:
@@ -176,7 +192,14 @@ class Scenario:
     @property
     def clock_rates(self) -> tuple[float, float]:
         """The slowest and the fastest speed of a clock that drifts. Leases tolerate a ratio of 1.11."""
-        return (0.95, 1.05) if self.coordination else (0.8, 1.25)
+        if self.coordination:
+            return (0.95, 1.05)
+        return CLOCK_RATES if self.leases else (0.8, 1.25)
+
+    @property
+    def lease_wait(self) -> float:
+        """The longest time for which a new leader may wait for read leases."""
+        return max(READ_LEASES) if self.leases else 0.0
 
     @property
     def is_volatile(self) -> bool:
@@ -203,7 +226,9 @@ class Scenario:
         object.__setattr__(self, "max_voters", max(self.max_voters, self.nodes))
 
 
-def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
+def draw_scenario(
+    rng: random.Random, *, quorum_loss: bool = False, leases: bool = False
+) -> Scenario:
     """Draw a random scenario.
 
     Each scenario enables a random subset of the fault types. That reaches more states than enabling
@@ -212,6 +237,7 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
     Args:
         rng: The source of all random choices.
         quorum_loss: Draw a scenario that destroys data on a majority of the voters.
+        leases: Draw one with read leases. Otherwise one in four has them.
     """
     low_latency = RELIABLE.delay_seconds
     network = NetworkQuality(
@@ -247,7 +273,16 @@ def draw_scenario(rng: random.Random, *, quorum_loss: bool = False) -> Scenario:
         companion=rng.random() < 0.4,
     )
     has_exceptions = rng.random() < 0.2 and not (quorum_loss or drawn.is_volatile)
+    has_leases, read_lease = rng.random() < 0.25, rng.choice(READ_LEASES)
+    if leases or has_leases:
+        drawn = with_leases(drawn, read_lease)
     return with_exceptions(drawn) if has_exceptions else drawn
+
+
+def with_leases(drawn: Scenario, read_lease: float) -> Scenario:
+    """Add read leases, which an operator turns on and off, and makes shorter and longer."""
+    faults = {**drawn.faults, **LEASE_FAULTS}
+    return replace(drawn, leases=True, read_lease=read_lease, faults=faults)
 
 
 def with_exceptions(drawn: Scenario) -> Scenario:

@@ -41,6 +41,7 @@ from tests.simulation.workload.clients import Clients
 from tests.simulation.workload.companion import Companion
 from tests.simulation.workload.coordination import CoordinationWorkload
 from tests.simulation.workload.pending_calls import PendingCalls
+from tests.simulation.workload.readers import Readers
 from tests.simulation.workload.sessions import SessionClients
 from tests.simulation.world.node import SimNode
 from tests.simulation.world.world import World
@@ -144,6 +145,8 @@ class Simulation:
         else:
             self.clients.start(scenario.clients)
         self.faults.start()
+        if scenario.leases:
+            Readers(world, self.faults).start()
         if scenario.quorum_loss:
             self.quorum_loss.schedule()
         if scenario.upgrades:

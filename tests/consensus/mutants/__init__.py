@@ -6,7 +6,7 @@ correct core passes the seed that exposed the mutant.
 
 from __future__ import annotations
 
-from tests.consensus.mutants import membership, raft, scenarios, service, snapshot
+from tests.consensus.mutants import lease, membership, raft, scenarios, service, snapshot
 from tests.consensus.mutants.mutant import Mutant
 from tests.consensus.mutants.raft import counts_old_terms
 from tests.consensus.mutants.service import changes_before_commit_in_term
@@ -19,6 +19,7 @@ __all__ = [
     "Mutant",
     "changes_before_commit_in_term",
     "counts_old_terms",
+    "lease",
     "membership",
     "raft",
     "scenarios",

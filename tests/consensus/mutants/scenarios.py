@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from tests.simulation.checks.read_lease import CLOCK_RATES
 from tests.simulation.core import NodePlan, Scenario
 from tests.simulation.core.network import LinkQuality
 
@@ -14,6 +15,9 @@ __all__ = [
     "EARLY",
     "FIVE",
     "GROWTH",
+    "CHANGING_LEASES",
+    "LEASES",
+    "LOANS",
     "MERGE",
     "MERGE_UNDER_LOAD",
     "OVERLAP",
@@ -45,6 +49,30 @@ SPLIT = replace(CHURN, nodes=FIVE, jitter=0.0, quality=LinkQuality(seconds=(0.01
 #: Reads at a deposed leader while a new one commits.
 READS = replace(
     CHURN, submit_every=0.02, fault_every=2.0, faults={"pause leader": 1, "isolate leader": 2}
+)
+#: Read leases that outlive their leader.
+LEASES = replace(
+    CHURN,
+    nodes=FIVE,
+    expect=5,
+    seconds=20.0,
+    read_lease=2.0,
+    read_every=0.05,
+    clock_rates=CLOCK_RATES,
+    faults={"pause": 3, "leadership transfer": 2, "crash leader": 1},
+)
+#: Their duration changes just before an election.
+CHANGING_LEASES = replace(
+    LEASES, fault_every=0.8, submit_every=0.4, faults={"change read lease": 1}
+)
+#: Holders fall behind a leader that stays.
+LOANS = replace(
+    LEASES,
+    seconds=10.0,
+    fault_every=0.5,
+    read_lease=0.6,
+    quality=LinkQuality(loss=0.05, slow=0.1),
+    faults={"pause": 2, "slow disk": 1},
 )
 #: Members join and leave.
 GROWTH = replace(

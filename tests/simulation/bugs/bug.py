@@ -30,6 +30,7 @@ class SimulatedBug(Bug):
         coordination: Use scenarios with real clients of a `KeyValue` group.
         exceptions: Use scenarios with commands that raise.
         machine: Use scenarios with a `Machine`.
+        leases: Use scenarios with read leases.
         ignored: Properties that would detect the bug earlier. They are disabled to show its
             consequence.
     """
@@ -46,6 +47,7 @@ class SimulatedBug(Bug):
     coordination: bool
     exceptions: bool
     machine: bool
+    leases: bool
     ignored: frozenset[Property]
 
 
@@ -62,6 +64,7 @@ def bug(
     coordination: bool = False,
     exceptions: bool = False,
     machine: bool = False,
+    leases: bool = False,
     ignored: Iterable[Property] = (),
 ) -> Callable[[Plant], Plant]:
     """Register a planted bug under the name of its function. See `SimulatedBug` for the arguments."""
@@ -84,6 +87,7 @@ def bug(
                 coordination=coordination,
                 exceptions=exceptions,
                 machine=machine,
+                leases=leases,
                 ignored=frozenset(ignored),
             )
         )

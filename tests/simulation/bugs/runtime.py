@@ -101,8 +101,8 @@ def unknown_outcome_is_never_reported(patch: pytest.MonkeyPatch) -> None:
 def strong_read_is_served_locally(patch: pytest.MonkeyPatch) -> None:
     """The node does not ask the leader for a read index."""
 
-    def submit(reads: ReadQueue, query: Any, pending: Pending[Any], _: object) -> None:
-        run_query(reads._evaluate, query, pending)
+    def submit(reads: ReadQueue, query: Any, pending: Pending[Any], evaluate: Any) -> None:
+        run_query(evaluate or reads._evaluate, query, pending)
 
     patch.setattr(ReadQueue, "submit", submit)
 

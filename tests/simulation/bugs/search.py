@@ -58,6 +58,7 @@ def scenario(bug: SimulatedBug, seed: int) -> Scenario:
             coordination=bug.coordination,
             exceptions=bug.exceptions,
             machine=bug.machine,
+            leases=bug.leases,
         ),
         corrupt_tails=bug.corrupt_tails,
     )

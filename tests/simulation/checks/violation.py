@@ -39,6 +39,7 @@ class Property(StrEnum):
     ACKNOWLEDGED = "Acknowledged Means Committed"
     SESSION_RESULT_KEPT = "Session Keeps Undelivered Results"
     READ_LINEARIZABLE = "Linearizable Read"
+    LEASE_COVERS_COMMITS = "Read Lease Covers Every Commit"
     ANSWERED = "Every Request Is Answered Once"
     CONFIRMED_CHANGE = "Confirmed Change Has Taken Effect"
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from mosaik.consensus import ChangeSettings, Input
 from mosaik.primitives.membership import GroupSettings, Timeouts
+from tests.simulation.checks.read_lease import READ_LEASES
 from tests.simulation.checks.store import PlainStore
 from tests.simulation.core.node import SimNode
 from tests.simulation.core.scenario import NodePlan
@@ -59,6 +60,7 @@ class Faults:
             "leave": self._leave,
             "join": self._join,
             "change settings": self._change_settings,
+            "change read lease": self._change_read_lease,
         }
 
     def start(self) -> None:
@@ -68,6 +70,8 @@ class Faults:
             self._schedule(scenario.fault_every, self._fault)
         if scenario.early_fault_every:
             self._early_fault()
+        if scenario.read_every:
+            self._schedule(scenario.read_every, self._read)
         if scenario.submit_every:
             self.simulation.at(
                 scenario.submit_from, lambda: self._schedule(scenario.submit_every, self._request)
@@ -122,6 +126,10 @@ class Faults:
             )
         )
         self.simulation.step(node, (item,))
+
+    def _read(self) -> None:
+        if (node := self._random_node()) is not None:
+            self.simulation.step(node, (self.simulation.workload.read(node),))
 
     # -- targets -----------------------------------------------------------------------------------
 
@@ -283,6 +291,18 @@ class Faults:
             timeouts = Timeouts(0.25 * scale, 0.0, 10, scale, 0.5 * scale, 2.0, 2.0)
             settings = GroupSettings(self.simulation.scenario.max_voters, False, timeouts)
             self.simulation.step(node, (ChangeSettings(node.core._core.config_index, settings),))
+
+    def _change_read_lease(self) -> None:
+        node = self._random_node()
+        if node is not None and node.core is not None:
+            core = node.core._core
+            settings = core.settings.with_read_lease(self.rng.choice(READ_LEASES))
+            self.simulation.step(node, (ChangeSettings(core.config_index, settings),))
+            if (
+                self.rng.random() < 0.3
+            ):  # A holder misses the change, and the next leader inherits it.
+                self._pause(self._random_node())
+                self._later(0.02, 0.2, self._transfer)
 
     def _transfer(self) -> None:
         node = self._leader()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Sequence
 
@@ -19,6 +20,7 @@ class SimNode(MonitoredNode):
         writing: The write in flight.
         paused: Whether inputs are queued until the node resumes.
         left: Whether it has left the group permanently.
+        clock_rate: The speed of its monotonic clock.
     """
 
     def __init__(self, name: str, peer: bytes, parameters: Parameters, store: PlainStore) -> None:
@@ -33,17 +35,29 @@ class SimNode(MonitoredNode):
         self.deadline = float("inf")
         self.disk_seconds = (0.001, 0.01)
         self.clock_ms = 0
+        self.clock_rate = 1.0
 
     @property
     def up(self) -> bool:
         return self.core is not None
+
+    def clock(self, now: float) -> float:
+        """Return what the monotonic clock reads at a virtual time."""
+        return now * self.clock_rate
+
+    def time_of(self, reading: float) -> float:
+        """Return the virtual time at which the monotonic clock has reached a reading."""
+        time = reading / self.clock_rate
+        return time if self.clock(time) >= reading else math.nextafter(time, math.inf)
 
     def start(self, now: float, rng: random.Random) -> None:
         """Start the process on the current disk contents."""
         self.generation += 1
         keep = rng.choice((0, 1, 8, 1000))
         recovered = self.store.recovered(self.peer, keep)
-        self.core = Consensus(self.parameters, recovered, random.Random(rng.random()), now)
+        self.core = Consensus(
+            self.parameters, recovered, random.Random(rng.random()), self.clock(now)
+        )
         self.clock_ms = rng.randrange(10_000)
         self.wake_at = float("inf")
         self.cluster_id, self.commit = self.store.hard_state.cluster_id, 0
@@ -60,4 +74,4 @@ class SimNode(MonitoredNode):
     def step(self, inputs: Sequence[Input], now: float) -> Effects:
         """Step the core."""
         assert self.core is not None
-        return self.core.step(inputs, now, int(now * 1000) + self.clock_ms)
+        return self.core.step(inputs, self.clock(now), int(now * 1000) + self.clock_ms)

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import combinations
 
 from mosaik.consensus import Parameters
+from tests.simulation.checks.read_lease import CLOCK_RATES, READ_LEASES
 from tests.simulation.core.network import RELIABLE, LinkQuality
 
-__all__ = ["FAULTS", "GROUP", "NodePlan", "Scenario", "draw_scenario"]
+__all__ = ["FAULTS", "GROUP", "NodePlan", "Scenario", "draw_scenario", "with_leases"]
 
 GROUP = bytes(range(32))
 
 #: The fault types of a random scenario, with their relative frequency. A scenario can also name
-#: "change settings".
+#: "change settings" and "change read lease".
 FAULTS: Mapping[str, int] = {
     "crash": 4,
     "crash leader": 4,
@@ -71,6 +72,9 @@ class Scenario:
         jitter: The jitter of the election timeout. Without it, votes split.
         delay: The value of `commit_delay` and `confirm_delay`.
         snapshot_every: The number of applied entries between two snapshots, or 0 for none.
+        read_lease: The duration of a read lease at the start, or 0 for none.
+        read_every: Mean time between additional reads at any node, or 0 for none.
+        clock_rates: Each process draws the speed of its clock from these. If empty, clocks are exact.
     """
 
     nodes: tuple[NodePlan, ...] = (NodePlan(), NodePlan(), NodePlan())
@@ -95,6 +99,9 @@ class Scenario:
     reset_on_state_loss: bool = False
     delay: float = 0.0
     snapshot_every: int = 0
+    read_lease: float = 0.0
+    read_every: float = 0.0
+    clock_rates: tuple[float, ...] = ()
 
     def parameters(self, plan: NodePlan) -> Parameters:
         """Return the parameters of a node, with timeouts that are shorter than the defaults."""
@@ -107,6 +114,7 @@ class Scenario:
             bootstrap_expect=self.expect,
             max_voters=self.max_voters,
             dead_voter_timeout=4.0,
+            read_lease=self.read_lease,
             reluctance=plan.reluctance,
             observer=plan.observer,
             volatile=plan.volatile,
@@ -120,6 +128,15 @@ class Scenario:
             tail_entries=self.tail_entries,
             tail_bytes=self.tail_bytes,
         )
+
+
+def with_leases(scenario: Scenario, read_lease: float) -> Scenario:
+    """Add read leases whose duration changes, frequent reads, and clocks of different rates."""
+    weight = sum(scenario.faults.values()) // 3 + 1
+    faults = {"change read lease": weight, "leadership transfer": weight, **scenario.faults}
+    return replace(
+        scenario, read_lease=read_lease, read_every=0.08, clock_rates=CLOCK_RATES, faults=faults
+    )
 
 
 def draw_scenario(rng: random.Random) -> Scenario:
@@ -165,7 +182,7 @@ def draw_scenario(rng: random.Random) -> Scenario:
     faults = {name: weight for name, weight in FAULTS.items() if rng.random() < 0.6}
     faults["isolate leader"] = FAULTS["isolate leader"]
     observers = sum(1 for node in nodes if node.observer)
-    return Scenario(
+    drawn = Scenario(
         nodes=nodes,
         expect=min(expect, count - observers),
         seconds=rng.uniform(12.0, 22.0),
@@ -186,3 +203,4 @@ def draw_scenario(rng: random.Random) -> Scenario:
         reset_on_state_loss=rng.random() < 0.5,
         snapshot_every=rng.choice((0, 0, 0, 1, 5, 30, 60, 100)),
     )
+    return with_leases(drawn, rng.choice(READ_LEASES)) if rng.random() < 0.25 else drawn

@@ -35,6 +35,7 @@ from mosaik.consensus import (
 )
 from tests.simulation.checks import monitor
 from tests.simulation.checks.ledger import Ledger
+from tests.simulation.checks.read_lease import check_lease
 from tests.simulation.checks.store import PlainStore
 from tests.simulation.checks.violation import Property, Violation
 from tests.simulation.core.faults import Faults
@@ -165,6 +166,8 @@ class Simulation:
             if node.parameters.volatile:
                 node.store = PlainStore(self.new_store_id())
         self.trace_event(f"{node.name} starts")
+        if self.scenario.clock_rates:
+            node.clock_rate = self.rng.choice(self.scenario.clock_rates)
         node.start(self.now, self.rng)
         self.step(node, ())
 
@@ -216,6 +219,8 @@ class Simulation:
             f"#{node.log.last.checksum:08x} {len(effects.send)}"
         )
         self.observe(node, inputs, before, effects)
+        for each in self.nodes.values() if node.commit > committed else [node]:
+            check_lease(self.ledger, each, each.clock(self.now))
         self.snapshots.after_step(node, view, effects)
         self._perform(node, effects)
         if node.commit > committed:
@@ -232,7 +237,7 @@ class Simulation:
             self.workload.on_result(node, answer)
         while self.workload.gone:
             self.faults.on_left(self.workload.gone.pop())
-        self._wake(node, effects.deadline)
+        self._wake(node, node.time_of(effects.deadline))
 
     def _wake(self, node: SimNode, deadline: float) -> None:
         """Schedule a step at the node's deadline.

@@ -56,6 +56,7 @@ SPECIAL = {
     "split votes": scenarios.SPLIT,
     "compaction": replace(scenarios.GROWTH, snapshot_every=3, tail_entries=4),
     "growth": scenarios.GROWTH,
+    "changing leases": scenarios.CHANGING_LEASES,
     "bootstrap": scenarios.BOOTSTRAP,
     "overlapping proposals": scenarios.OVERLAP,
     "merge": replace(scenarios.MERGE, submit_every=0.1, submit_from=7.0),

@@ -86,6 +86,8 @@ class FaultInjector:
             "remove member": operator.remove_member,
             "join": operator.add_joiner,
             "corrupt snapshot": self._corrupt_snapshot,
+            "change read lease": operator.change_read_lease,
+            "suspend": self._suspend,
             "client crash": self._client_crash,
             "client pause": lambda record: self._pause(world.random_client(), record),
             "client partition": lambda record: self._run_script(self._client_partition(record)),
@@ -131,7 +133,7 @@ class FaultInjector:
                 self._faults[name](partial(self._record, name))
                 self._schedule(name, mean_seconds)
 
-        self._world.scheduler.after(1.0 + self._rng.expovariate(1 / mean_seconds), inject)
+        self._world.scheduler.after(1.0 + self._world.draw_fault_delay(mean_seconds), inject)
 
     def _record(self, name: str) -> None:
         self.count += 1
@@ -229,6 +231,12 @@ class FaultInjector:
             record()
             loop.pause()
             self._later(0.2, 4.0, loop.resume)
+
+    def _suspend(self, record: _Record) -> None:
+        node = self._world.random_node()
+        if node is not None and node.loop is not None and not node.loop.is_paused:
+            self._pause(node, record)
+            node.loop.suspend()
 
     def _clock_drift(self, node: SimNode | SimClient | None, record: _Record) -> None:
         if node is not None and node.loop is not None:

@@ -50,7 +50,7 @@ def check_minority_failure(world: World, probe: _Probe) -> None:
     world.trace(f"minority failure: {failure}")
     undo = fail(world, failed)
     probes: dict[SimNode, int] = {}
-    deadline = world.now + _FAILOVER_TIMEOUT
+    deadline = world.now + _FAILOVER_TIMEOUT + world.scenario.lease_wait
     while not all(map(probes.get, survivors)) and world.now < deadline:
         for node in survivors:
             if node not in probes:

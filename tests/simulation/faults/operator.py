@@ -20,6 +20,7 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Replica, configuration_codec
 from tests.simulation.checks import Property
+from tests.simulation.checks.read_lease import READ_LEASES
 from tests.simulation.faults.budget import FaultBudget
 from tests.simulation.workload.pending_calls import PendingCalls
 from tests.simulation.world.node import SimNode
@@ -126,6 +127,28 @@ class Operator:
 
         if self._request(leader, "transfer", lambda group: group.transfer_leadership(), has_moved):
             record()
+
+    def change_read_lease(self, record: Callable[[], None]) -> None:
+        """Ask a random node to turn read leases on or off, or to change their duration."""
+        node, seconds = self._world.random_node(), self._rng.choice(READ_LEASES)
+        if node is None:
+            return
+        cluster_id, earlier = node.cluster_id, len(self._committed_leases(node)[:-1])
+
+        def was_committed() -> bool:
+            start = earlier if node.cluster_id == cluster_id else 0
+            return seconds in self._committed_leases(node)[start:]
+
+        if self._request(
+            node, "read lease", lambda it: it.reconfigure(read_lease=seconds), was_committed
+        ):
+            record()
+
+    def _committed_leases(self, node: SimNode) -> list[float]:
+        """Return the duration of a read lease in each committed configuration of a node's cluster."""
+        committed = self._world.ledger.cluster(node.cluster_id).committed
+        payloads = (each.payload for each in committed if each.kind is EntryKind.CONFIG)
+        return [configuration_codec.decode(each).read_lease for each in payloads]
 
     def leave(self, record: Callable[[], None]) -> None:
         """Make a random node leave the group. It later rejoins as a new replica."""

@@ -68,13 +68,20 @@ class Rollout:
 
     def start(self) -> None:
         """Deploy at random intervals for as long as faults are injected."""
-        delay = self._rng.expovariate(self._pace / _MEAN_STEP_SECONDS)
+        delay = self._world.draw_fault_delay(_MEAN_STEP_SECONDS / self._pace)
         self._world.scheduler.after(delay, self._step)
 
     def _step(self) -> None:
         if not self._faults.active:
             return
+        self._deploy_next()
+        self.start()
+
+    def _deploy_next(self) -> None:
         world, in_force = self._world, release_in_force(self._world.ledger)
+        is_bootstrapped = any(each.bootstrapped for each in world.ledger.clusters.values())
+        if world.scenario.is_volatile and not is_bootstrapped:
+            return  # Voters whose code the first record refuses would lose their logs, beyond the budget.
         ahead = [node for node in world.nodes if not in_force.covers(node.release)]
         if ahead and self._rng.random() < _ROLLBACK_RATE / self._pace:
             world.ledger.counts["rollbacks"] += 1
@@ -84,7 +91,6 @@ class Rollout:
             self._advance(self._target)
         elif in_force.version < NEWEST_VERSION:
             self._advance(Release(in_force.version + 1))
-        self.start()
 
     def _choose_target(self, in_force: Release) -> None:
         """Draw the next release of a `Machine`, if the last one is done, is refused or is overtaken."""

@@ -77,8 +77,8 @@ def test_report_is_independent_of_worker_count(run: Run) -> None:
 
 @pytest.mark.slow
 def test_violation_is_shrunk_and_replayable(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    def at_once(reads: ReadQueue, query: object, pending: Pending[object], *_: object) -> None:
-        run_query(reads._evaluate, query, pending)
+    def at_once(reads: ReadQueue, query: object, pending: Pending[object], evaluate: Any) -> None:
+        run_query(evaluate or reads._evaluate, query, pending)
 
     monkeypatch.setattr(ReadQueue, "submit", at_once)
     monkeypatch.setattr(output, "_LINE_INTERVAL", 0.0)

@@ -20,6 +20,8 @@ __all__ = ["RunContext"]
 
 #: Virtual seconds between two checks for a reported error.
 _SLICE_SECONDS: Final = 0.25
+#: With read leases, the virtual seconds for which faults have their full rate.
+_DENSE_FAULT_SECONDS: Final = 25.0
 
 
 class RunContext:
@@ -47,7 +49,7 @@ class RunContext:
         self.entropy: Final = random.Random(self.rng.random())
         self.scheduler: Final = Scheduler()
         self.ledger: Final = Ledger(ignored)
-        has_drift = "clock drift" in self.scenario.faults
+        has_drift = "clock drift" in self.scenario.faults or self.scenario.leases
         max_clock_rate = self.scenario.clock_rates[1] if has_drift else 1.0
         self.key_value: Final = KeyValueRecord(self.require, max_clock_rate)
         self.network: Final = SimNetwork(self.scheduler, self.rng)
@@ -65,6 +67,15 @@ class RunContext:
     def now(self) -> float:
         """The virtual time in seconds."""
         return self.scheduler.now
+
+    def draw_fault_delay(self, mean_seconds: float) -> float:
+        """Return the time until the next fault or deployment.
+
+        With read leases, leaders may fall faster than they can wait one out. Faults therefore become
+        rarer in a run that takes long to reach its minimum of commands.
+        """
+        overrun = self.now / _DENSE_FAULT_SECONDS if self.scenario.leases else 1.0
+        return self.rng.expovariate(1 / mean_seconds) * max(1.0, overrun)
 
     def office(self, cluster_id: bytes) -> ReferenceOffice:
         """Return the model of a cluster's `Machine`, creating it on first use."""

@@ -35,6 +35,8 @@ _EXECUTOR_SECONDS: Final = 0.0005
 _RESOLUTION: Final = 1e-9
 #: The minimum delay of a timer that is not yet due, in seconds.
 _MIN_DELAY: Final = 1e-6
+#: How many seconds the lease clock is ahead of the monotonic one at the start, so that mixing them up shows.
+_LEASE_CLOCK_AHEAD: Final = 1000.0
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
@@ -46,7 +48,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         on_error: Called with each unhandled exception and its description.
 
     Attributes:
-        wall_offset_ms: The process's wall-clock time when its monotonic clock is 0.
+        wall_offset_ms: The process's wall-clock time when its hardware clock is 0.
         executor_seconds: The duration of a `run_in_executor` call.
         dead: Whether the process has been killed.
     """
@@ -66,22 +68,33 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._on_error = on_error
         self._deferred: list[Callable[[], None]] | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        #: The monotonic clock read `_base_time` at virtual time `_base_now`, and runs at `_rate`.
+        #: The hardware clock read `_base_time` at virtual time `_base_now`, and runs at `_rate`.
         self._base_now, self._base_time, self._rate = scheduler.now, scheduler.now, 1.0
+        #: The reading at which a suspension has stopped the monotonic clock, and what that lost earlier.
+        self._stopped_at: float | None = None
+        self._slept = 0.0
 
     # -- clocks ------------------------------------------------------------------------------------
 
     def time(self) -> float:
+        return self._hardware_time() - self._slept if self._stopped_at is None else self._stopped_at
+
+    def lease_time(self) -> float:
+        """Return the clock of read leases, which also runs during a suspension."""
+        # A real clock advances between two events, so that no rounding error can keep a deadline ahead.
+        return self._hardware_time() + _LEASE_CLOCK_AHEAD + self.scheduler.events * _RESOLUTION
+
+    def _hardware_time(self) -> float:
         return self._base_time + (self.scheduler.now - self._base_now) * self._rate
 
     def set_clock_rate(self, rate: float) -> None:
         """Change the speed of the process's clocks. A rate of 1.0 is correct."""
-        self._base_time, self._base_now = self.time(), self.scheduler.now
+        self._base_time, self._base_now = self._hardware_time(), self.scheduler.now
         self._rate = rate
 
     def wall_ms(self) -> int:
         """Return the process's wall-clock time in milliseconds since 1970."""
-        return self.wall_offset_ms + int(self.time() * 1000)
+        return self.wall_offset_ms + int(self._hardware_time() * 1000)
 
     # -- callbacks ---------------------------------------------------------------------------------
 
@@ -129,7 +142,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def _on_timer(self, handle: asyncio.TimerHandle) -> None:
         if handle.cancelled():
             return
-        if handle.when() - self.time() > _RESOLUTION:
+        if self._stopped_at is not None:
+            self.deliver(partial(self._on_timer, handle))
+        elif handle.when() - self.time() > _RESOLUTION:
             self._schedule_timer(handle)  # the clock has slowed down since the timer was set
         else:
             self._run(handle)
@@ -236,8 +251,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         if self._deferred is None:
             self._deferred = []
 
+    def suspend(self) -> None:
+        """Pause the process and stop its monotonic clock, as when its machine sleeps."""
+        self.pause()
+        self._stopped_at = self.time()
+
     def resume(self) -> None:
         """Resume the process if it is paused."""
+        if self._stopped_at is not None:
+            self._slept = self._hardware_time() - self._stopped_at
+            self._stopped_at = None
         deferred, self._deferred = self._deferred or [], None
         for event in deferred:
             self.scheduler.soon(event)

@@ -20,6 +20,7 @@ from mosaik.groups.config import Observer
 from mosaik.groups.key_uses import KeyUses
 from mosaik.machines import Map, NoOp, StateMachine
 from mosaik.primitives.encryption import Keys
+from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import SecretKey, SignedPeerEntry
@@ -28,7 +29,7 @@ from mosaik.transport.contract import CloseReason, Link
 from tests.simulation.checks import MonitoredNode, PlainStore, Property
 from tests.simulation.checks.release import Addition, Release
 from tests.simulation.checks.results import MachineState
-from tests.simulation.checks.versions import release_in_force, required_version
+from tests.simulation.checks.versions import newest_record, release_in_force, required_version
 from tests.simulation.world.box_office import office_of
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.disk import SimDisk
@@ -300,6 +301,8 @@ class SimNode(MonitoredNode):
             context.scheduler, self, on_error=context.report_error
         )
         loop.executor_seconds = context.rng.choice(_THREAD_SECONDS)
+        if context.scenario.leases:
+            loop.set_clock_rate(context.rng.choice(context.scenario.clock_rates))
         self.sync_wall_clock()
         self.spawn(partial(self._main, loop))
 
@@ -393,6 +396,7 @@ class SimNode(MonitoredNode):
             bootstrap_delay=0.5,
             forward_timeout=scenario.forward_timeout,
             query_timeout=1.0,
+            read_lease=scenario.read_lease,
             bootstrap_expect=1 if scenario.split_bootstrap else scenario.initial_voters,
             max_voters=scenario.max_voters,
             dead_voter_timeout=6.0,
@@ -423,7 +427,11 @@ class SimNode(MonitoredNode):
     def _replace_refused_code(self, error: GroupMismatch) -> None:
         """Require that the rules refuse this code, and deploy what it lacks, as the error says."""
         context, running = self._context, self.running_release
-        in_force = release_in_force(context.ledger)
+        # A start also refuses code below the version of a bootstrap that is stored, but not yet committed.
+        first = newest_record(
+            [it for it in self.store.entries if it.kind is EntryKind.BOOTSTRAPPED]
+        )
+        in_force = release_in_force(context.ledger).union(Release(first.version))
         is_refused = not running.fits(in_force)
         if not is_refused and context.scenario.machine:
             model = context.office(self.cluster_id)

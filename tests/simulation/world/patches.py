@@ -66,6 +66,11 @@ def patch_system(
         loop = scheduler.current_loop
         return loop.time() if loop is not None else scheduler.now
 
+    def lease_time() -> float:
+        loop = scheduler.current_loop
+        assert isinstance(loop, VirtualLoop)
+        return loop.lease_time()
+
     def perf_counter() -> float:
         # Each read adds a little, so that code with a time budget eventually exhausts it.
         nonlocal cpu_seconds
@@ -93,7 +98,7 @@ def patch_system(
 
     patches: list[tuple[Any, str, Any]] = [
         (time, "monotonic", monotonic),
-        (clocks, "lease_time", monotonic),
+        (clocks, "lease_time", lease_time),
         (time, "perf_counter", perf_counter),
         (time, "thread_time", lambda: context.busy_seconds),
         (time, "time_ns", lambda: wall_ms() * 1_000_000),

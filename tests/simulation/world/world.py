@@ -27,6 +27,7 @@ from mosaik.primitives.entry import EntryKind
 from mosaik.storage.store.pool import Store
 from mosaik.storage.store.store import EngineStore
 from tests.simulation.checks import Property, monitor
+from tests.simulation.checks.read_lease import check_lease
 from tests.simulation.scenario import Scenario
 from tests.simulation.world.client import SimClient
 from tests.simulation.world.context import RunContext
@@ -154,6 +155,9 @@ class World(RunContext):
         self.steps += 1
         with self.checking():
             view = monitor.after_step(self.ledger, node, effects, before)
+            for each in self.nodes if view.commit_index != before.commit_index else [node]:
+                if each.loop is not None and not each.terminated:
+                    check_lease(self.ledger, each, each.loop.lease_time())
         if view.is_leader:
             self.key_value.on_leading(view.term, self.now)
         position = f"t{view.term} i{view.last_index} c{view.commit_index}"
@@ -193,7 +197,10 @@ class _MonitoredCore(Consensus):
     ) -> Effects:
         if self._world.allows_solo_bootstrap:
             # This phase tests separate bootstraps, which the discovery gate would mostly prevent.
-            inputs = [item for item in inputs if not isinstance(item, BootstrapGate)]
+            inputs = [
+                BootstrapGate(record=it.record) if isinstance(it, BootstrapGate) else it
+                for it in inputs
+            ]
         self._world.ledger.counts["wake-ups"] += any(isinstance(each, Resumed) for each in inputs)
         effects = super().step(inputs, now, wall_ms, lease_now)
         if any(isinstance(it, Submit) and it.kind is EntryKind.MIGRATION for it in inputs):

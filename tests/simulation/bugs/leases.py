@@ -1,0 +1,56 @@
+"""Bugs in read leases. `tests.consensus.mutants.lease` has subtler ones, which need only the core."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from mosaik.consensus.raft import lease
+from mosaik.groups.runtime.requests.reads import ReadQueue
+from tests.planting import edits
+from tests.simulation import Property, Scenario
+from tests.simulation.bugs.bug import bug
+from tests.simulation.world.loop import VirtualLoop
+
+__all__: list[str] = []
+
+lease_bug = partial(bug, leases=True)
+_short_run = partial(
+    Scenario, leases=True, read_lease=1.5, clients=2, seconds=15.0, min_commands=0, min_faults=0
+)
+
+
+@lease_bug(Property.LEASE_COVERS_COMMITS, seeds=5)
+def new_leader_does_not_wait_for_leases(patch: pytest.MonkeyPatch) -> None:
+    """It commits while members still hold the read leases of an earlier term."""
+    edits(lease.on_elected, "core.lease_now + seconds", "core.lease_now").plant(patch)
+
+
+@lease_bug(Property.LEASE_COVERS_COMMITS, seeds=10, scenario=_short_run(faults={"pause": 2.0}))
+def loan_ends_when_its_holder_stops_using_it(patch: pytest.MonkeyPatch) -> None:
+    """The leader assumes that the holder's clock is as fast as its own."""
+    edits(lease.lend, "core.lease_now + seconds", "core.lease_now + seconds * USABLE").plant(patch)
+
+
+@lease_bug(Property.READ_LINEARIZABLE, seeds=5, ignored=[Property.LEASE_COVERS_COMMITS])
+def commit_does_not_wait_for_holders(patch: pytest.MonkeyPatch) -> None:
+    """A majority commits what a follower with a read lease has not stored."""
+    edits(lease.limit_commit, "min(limit, stored)", "limit").plant(patch)
+
+
+@lease_bug(Property.READ_LINEARIZABLE, seeds=5)
+def leased_read_does_not_wait_for_apply(patch: pytest.MonkeyPatch) -> None:
+    """A query runs within its call, although the lease's index is not applied."""
+    edits(ReadQueue._may_run_inline, "index > self._applied_index or ", "").plant(patch)
+
+
+@lease_bug(
+    Property.READ_LINEARIZABLE,
+    seeds=10,
+    scenario=_short_run(faults={"suspend": 2.0}),
+    ignored=[Property.LEASE_COVERS_COMMITS],
+)
+def lease_clock_stops_during_a_suspension(patch: pytest.MonkeyPatch) -> None:
+    """The clock is outside the assumption, so a machine wakes up with a lease that has ended."""
+    edits(VirtualLoop.lease_time, "self._hardware_time()", "self.time()").plant(patch)
