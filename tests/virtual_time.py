@@ -31,6 +31,7 @@ from typing import Final, NoReturn
 
 import pytest
 
+from mosaik._system import clocks
 from mosaik._util import gil
 from mosaik._util.logging import RateLimitedLog
 from mosaik.streams import handles
@@ -135,6 +136,7 @@ def virtual_time() -> Generator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(time, "monotonic", lambda: monotonic + clock.now())
         patch.setattr(handles, "monotonic", time.monotonic)
+        patch.setattr(clocks, "lease_time", time.monotonic)
         patch.setattr(time, "time", lambda: wall + clock.now())
         patch.setattr(time, "time_ns", lambda: int((wall + clock.now()) * 1e9))
         patch.setattr(time, "sleep", clock.sleep)

@@ -118,6 +118,16 @@ async def test_caller_that_only_reads_lets_the_loop_run(tmp_path: Path) -> None:
         assert other.done()
 
 
+async def test_query_after_a_pause_of_one_lease_needs_a_round(tmp_path: Path) -> None:
+    async with joined(tmp_path) as group:
+        await group.reconfigure(read_lease=2)
+        await group.query(Counter.Value())
+        await asyncio.sleep(2)
+        pending = group.query(Counter.Value())
+        assert not pending.done()
+        assert await pending == 0
+
+
 async def test_declared_lease_is_recorded_and_is_no_part_of_the_group_id(tmp_path: Path) -> None:
     async with joined(tmp_path, read_lease=0.02, max_voters=3) as group:
         await group.execute(Counter.Increment(1))
