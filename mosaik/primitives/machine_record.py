@@ -22,6 +22,10 @@ ROW_SCHEMA: Final = "#"
 ENUM_NUMBER: Final = "@"
 #: Pydantic's time zone. Every member can read it, so it is listed for mosaik 0.10 alone.
 ZONE_CLASS: Final = ":TzInfo"
+#: A class that no code has. mosaik 0.10 refuses a record that lists it, and quotes its name.
+BARRIER_CLASS: Final = ":<this data needs mosaik 0.11>"
+#: The paths of the classes that mean nothing to this release.
+PATHS_FOR_0_10: Final = (ROW_SCHEMA + ZONE_CLASS, ROW_SCHEMA + BARRIER_CLASS)
 #: Start those names of `MachineRecord.defaults` that hold a default itself, and not its fingerprint: of an
 #: attribute, of a field that rows may lack, and of a part that commands may lack.
 ATTRIBUTE_DEFAULT, FIELD_DEFAULT, CALL_DEFAULT = "=", ".", "+"
@@ -132,7 +136,7 @@ def structure_of(record: MachineRecord) -> bytes:
     """Return a digest of the version, the commands and what the rows may hold, without any default."""
     types: dict[str, object] = {}
     for path, text in record.types:
-        if path.startswith(ROW_SCHEMA) and path != ROW_SCHEMA + ZONE_CLASS:
+        if path.startswith(ROW_SCHEMA) and path not in PATHS_FOR_0_10:
             types[path] = sorted(json.loads(text))
         elif path[:1] not in (ROW_SCHEMA, "%", ENUM_NUMBER):
             types[path] = text

@@ -10,8 +10,8 @@ from mosaik.primitives.machine_record import (
     ATTRIBUTE_DEFAULT,
     ENUM_NUMBER,
     FIELD_DEFAULT,
+    PATHS_FOR_0_10,
     ROW_SCHEMA,
-    ZONE_CLASS,
     MachineRecord,
     revision_of,
 )
@@ -53,7 +53,7 @@ def _names(record: MachineRecord) -> Iterator[str]:
     for path, text in record.types:
         if path == ROW_SCHEMA:
             yield from (f"attribute {name}" for name in json.loads(text))
-        elif path.startswith(ROW_SCHEMA) and path != ROW_SCHEMA + ZONE_CLASS:
+        elif path.startswith(ROW_SCHEMA) and path not in PATHS_FOR_0_10:
             cls = path.partition(":")[2]
             yield f"class {cls}"
             yield from (f"{cls}.{name}" for name in json.loads(text))

@@ -29,7 +29,7 @@ from mosaik.machines.values.classes import Classes, Header
 from mosaik.machines.values.kinds import kinds_within, recorded_paths
 from mosaik.machines.values.shapes import ATOMS, UnsupportedValue
 from mosaik.primitives.encoding.records import RecordField, fields_of, is_record, private_fields_of
-from mosaik.primitives.machine_record import CLASS_FORM, ROW_SCHEMA, ZONE_CLASS
+from mosaik.primitives.machine_record import BARRIER_CLASS, CLASS_FORM, ROW_SCHEMA, ZONE_CLASS
 
 
 class RowSchema(NamedTuple):
@@ -177,7 +177,7 @@ def recorded_schema(classes: Classes, version: int, types: Mapping[str, str]) ->
     names: dict[Any, str] = {}
     undeclared: list[str] = []
     for path, text in types.items():
-        if path.startswith(ROW_SCHEMA) and path != ROW_SCHEMA:
+        if path.startswith(ROW_SCHEMA) and path not in (ROW_SCHEMA, ROW_SCHEMA + BARRIER_CLASS):
             qualified = path.removeprefix(ROW_SCHEMA)
             module, _, name = qualified.partition(":")
             recorded = json.loads(text)

@@ -73,7 +73,10 @@ class RowsCode(MachineCode):
     ) -> MachineRecord:
         previous = previous and self._own_part(previous)
         pin = may_pin or (previous is not None and revision_of(previous) is not None)
-        return recording.successor(self._definition, self.record(version), previous, pin=pin)
+        structure = self.record(version)
+        if previous is not None:
+            structure = recording.with_barrier(structure, previous, may_add=may_pin)
+        return recording.successor(self._definition, structure, previous, pin=pin)
 
     def amended(self, record: MachineRecord, *, may_pin: bool) -> MachineRecord:
         is_due = self.describes(record) and (may_pin or revision_of(record) is not None)

@@ -13,6 +13,8 @@ may leave out. The two change at different times:
 
 mosaik 0.10 reads rows with the defaults of its code, and refuses code whose fingerprints differ from the
 record's. So a record also has the fingerprints of the recorded defaults, and a group can go back to 0.10.
+That ends with the first change of the structure: `with_barrier`. Even with code that has the change, 0.10
+would ignore the recorded defaults of arguments, and not hold the calls of a removed task after a restore.
 """
 
 import dataclasses
@@ -40,6 +42,7 @@ from mosaik.primitives.calls.tree import Pairs, tree_of
 from mosaik.primitives.encoding.records import RecordField, retired_of
 from mosaik.primitives.machine_record import (
     ATTRIBUTE_DEFAULT,
+    BARRIER_CLASS,
     CALL_DEFAULT,
     CLASS_FORM,
     FIELD_DEFAULT,
@@ -91,6 +94,17 @@ def successor(
     record = with_defaults(record, CALL_DEFAULT, _call_defaults(definition, structure, previous))
     is_changed = structure_of(structure) != structure_of(previous)
     return with_revision(record, (revision_of(previous) or 0) + is_changed)
+
+
+def with_barrier(
+    structure: MachineRecord, previous: MachineRecord, *, may_add: bool
+) -> MachineRecord:
+    """Make mosaik 0.10 refuse a structure that differs from the previous one, and every later one."""
+    path, types = ROW_SCHEMA + BARRIER_CLASS, dict(previous.types)
+    is_changed = ROW_SCHEMA in types and structure_of(structure) != structure_of(previous)
+    if path in types or (may_add and is_changed):
+        return replace(structure, types=(*structure.types, (path, "{}")))
+    return structure
 
 
 def amended(definition: Definition, record: MachineRecord) -> MachineRecord:
