@@ -114,20 +114,17 @@ def _demo(backend: str) -> Callable[[int], Mapping[str, int]]:
     return kill
 
 
+def _counters_of(module: str, *options: str) -> Mapping[str, int]:
+    """Run a module that prints its counters as JSON."""
+    command = [sys.executable, "-m", module, *options]
+    done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
+    return {name: int(count) for name, count in json.loads(done.stdout).items()}
+
+
 def _kill(backend: str, *options: str) -> Callable[[int], Mapping[str, int]]:
     def kill(number: int) -> Mapping[str, int]:
-        command = [
-            sys.executable,
-            "-m",
-            "tests.processes.support.kills",
-            backend,
-            "--seed",
-            str(number),
-            *(["--snapshots"] if number % 2 else []),
-            *options,
-        ]
-        done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
-        return {name: int(count) for name, count in json.loads(done.stdout).items()}
+        snapshots = ["--snapshots"] if number % 2 else []
+        return _campaign("support.kills", backend, *snapshots, *options)(number)
 
     return kill
 
@@ -135,6 +132,12 @@ def _kill(backend: str, *options: str) -> Callable[[int], Mapping[str, int]]:
 def _kill_encrypted(number: int) -> Mapping[str, int]:
     """Kill nodes that encrypt. The rounds cycle through the backends."""
     return _kill(_KILLED_BACKENDS[number % len(_KILLED_BACKENDS)], "--encrypted")(number)
+
+
+def _upgrade(number: int) -> Mapping[str, int]:
+    """Upgrade from the previous release. Each backend has two rounds, the second with encryption."""
+    options = [_KILLED_BACKENDS[number // 2], *(["--encrypted"] if number % 2 else [])]
+    return _counters_of("tests.golden.previous_release.upgrade", *options)
 
 
 def _endure(number: int) -> Mapping[str, int]:
@@ -148,16 +151,7 @@ def _campaign(module: str, *options: str) -> Callable[[int], Mapping[str, int]]:
     """Return the round of a module in `tests.processes` that prints its counters."""
 
     def run(number: int) -> Mapping[str, int]:
-        command = [
-            sys.executable,
-            "-m",
-            f"tests.processes.{module}",
-            *options,
-            "--seed",
-            str(number),
-        ]
-        done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
-        return {name: int(count) for name, count in json.loads(done.stdout).items()}
+        return _counters_of(f"tests.processes.{module}", *options, "--seed", str(number))
 
     return run
 
@@ -241,6 +235,11 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         "25 kills, checking that no watcher misses or repeats an event", 1, _clients("watchers", 25)
     ),
     "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
+    "upgrade": SoakPart(
+        "an upgrade from the previous release on each backend, with a rollback halfway",
+        2 * len(_KILLED_BACKENDS),
+        _upgrade,
+    ),
     "mixed-code": SoakPart(
         "ten minutes of faults while each member runs other code", 1, _campaign("mixed_code")
     ),

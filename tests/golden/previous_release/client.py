@@ -1,5 +1,7 @@
 """A client process of either release. It loads both groups, and remembers what they acknowledged.
 
+It is also a node of the members' network, with both ends of a stream.
+
 Its arguments are its name and a member's configuration file. It serves the requests of a `Process`, and
 exits with a traceback at the first wrong reply. An unknown outcome is one, because a quorum is always up.
 
@@ -16,12 +18,12 @@ from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import count, islice
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from opentelemetry.trace import NonRecordingSpan, SpanContext, use_span
 
-from mosaik import Client, Consistency, GroupKey, Rejected
-from mosaik.coordination import KV, watch
+from mosaik import Client, Consistency, GroupKey, Network, Rejected
+from mosaik.coordination import KV, Lock, LockLease, watch
 from mosaik.errors import CommandFailed
 from mosaik.machines import KeyValue
 from tests.golden.previous_release.machines import (
@@ -31,6 +33,7 @@ from tests.golden.previous_release.machines import (
     Payment,
     Receipt,
     describe_process,
+    start_tracing,
 )
 from tests.waiting import until
 
@@ -42,6 +45,11 @@ STEPS = 2
 
 def assert_same(found: object, expected: object) -> None:
     assert repr(found) == repr(expected), f"found {found!r:.1200}, expected {expected!r:.1200}"
+
+
+def trace_id_of(payment: Payment) -> int:
+    """Every third payment has no trace."""
+    return payment.number if payment.number % 3 else 0
 
 
 async def error_of(call: Awaitable[object]) -> Exception:
@@ -62,6 +70,11 @@ def connect(config: Path, group: str, address: str | None = None) -> Client[Any,
         machine=KeyValue() if group == "store" else Ledger(),
         timeout=TIMEOUT,
     )
+
+
+class Tick(NamedTuple):
+    sender: str
+    number: int
 
 
 class Workload(Protocol):
@@ -96,9 +109,8 @@ class Payments:
         currency = [*Currency][number % 2]
         payment = Payment(self.name, number, Decimal(f"{number}.50"), currency, made_at)
         # The new client sends this context, and a new leader stores it with the timers.
-        with use_span(
-            NonRecordingSpan(SpanContext(number % 3, 1, is_remote=False))
-        ):  # 0 is no span.
+        context = SpanContext(trace_id_of(payment), 1, is_remote=False)
+        with use_span(NonRecordingSpan(context)):
             self.receipts.append(await self._submit(client, payment))
 
     async def _submit(self, client: Client[Any, Any, Any], payment: Payment) -> Receipt:
@@ -169,10 +181,74 @@ class Keys:
         return items
 
 
+class Locks:
+    """All clients increment a counter under one lock, and each keeps another while it watches that."""
+
+    group = "store"
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.events: list[Any] = []
+        self.written: set[bytes] = set()
+        self.kept: LockLease | None = None
+
+    async def watch(self, client: Client[Any, Any, Any]) -> AsyncIterable[Any]:
+        async with Lock(client, self.name, ttl=TIMEOUT) as self.kept:
+            async for event in KV(client).watch("counter", since=0, timeout=TIMEOUT):
+                yield event.value
+
+    async def step(self, client: Client[Any, Any, Any], number: int) -> None:
+        if number % STEPS:
+            return
+        async with Lock(client, "counter", ttl=TIMEOUT) as lease:
+            item = await KV(client).get("counter")
+            total, token = map(int, item.value.split()) if item else (0, 0)
+            assert token < lease.token, f"the token fell from {token} to {lease.token}"
+            value = b"%d %d" % (total + 1, lease.token)
+            await KV(client).put("counter", value)
+            self.written.add(value)
+
+    async def audit(self, client: Client[Any, Any, Any]) -> object:
+        await until(lambda: self.written <= {*self.events}, TIMEOUT)
+        totals = [int(each.split()[0]) for each in self.events]
+        assert_same(totals, [*range(1, len(totals) + 1)])
+        assert self.kept is not None
+        assert self.kept.is_held
+        holder = (await Lock(client, self.name).state()).holder
+        assert_same(holder and holder.token, self.kept.token)
+        return await KV(client).get("counter")
+
+
+class Stream:
+    """Each client sends consecutive numbers to all clients, which it discovers through the members."""
+
+    def __init__(self, name: str, network: Network, tasks: asyncio.TaskGroup) -> None:
+        key = GroupKey.from_secret(b"the key of the stream never changes")
+        self._name = name
+        self._producer = network.streams().producer(Tick, name="ticks", key=key).build()
+        self._consumer = network.streams().consumer(Tick, name="ticks", key=key).build()
+        self.newest: dict[str, int] = {}
+        tasks.create_task(self._produce())
+        tasks.create_task(self._consume())
+
+    async def _produce(self) -> None:
+        for number in count():
+            await self._producer.send(Tick(self._name, number))
+            await asyncio.sleep(0.1)
+
+    async def _consume(self) -> None:
+        async for sender, number in self._consumer:
+            assert_same(number - 1, self.newest.get(sender, number - 1))
+            self.newest[sender] = number
+
+
 class Load:
     """The workloads of this process. Each public coroutine is a request."""
 
-    def __init__(self, config: Path, workloads: list[Workload], tasks: asyncio.TaskGroup) -> None:
+    def __init__(
+        self, config: Path, workloads: list[Workload], stream: Stream, tasks: asyncio.TaskGroup
+    ) -> None:
+        self._stream = stream
         self._config = config
         # These clients and their watches live through the whole upgrade.
         self._clients = {each: connect(config, each.group) for each in workloads}
@@ -201,8 +277,8 @@ class Load:
         """Resume the load, and make every kind of call through each of these members."""
         self._resumed.set()
         for address in addresses:
-            clients = {each: connect(self._config, each.group, address) for each in self._clients}
-            await self._take_steps(clients)
+            clients = {each: connect(self._config, each, address) for each in ("group", "store")}
+            await self._take_steps({each: clients[each.group] for each in self._clients})
             await asyncio.gather(*(each.close() for each in clients.values()))
 
     async def pause(self) -> None:
@@ -218,6 +294,12 @@ class Load:
                 states.append(await workload.audit(client))
         return repr(states)
 
+    async def listen(self, senders: int) -> None:
+        """Wait for a new item of the stream from so many clients."""
+        newest = self._stream.newest
+        before = {*newest.items()}
+        await until(lambda: len(newest.items() - before) == senders, TIMEOUT)
+
     async def process(self) -> object:
         return describe_process()
 
@@ -226,8 +308,13 @@ async def serve(name: str, config: Path) -> None:
     requests = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(requests)
     await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
-    async with asyncio.TaskGroup() as tasks:
-        load = Load(config, [Payments(name), Keys(name)], tasks)
+    member = tomllib.loads(config.read_text())["network"]
+    async with (
+        Network(member["name"], bootstrap=member["bootstrap"]) as network,
+        asyncio.TaskGroup() as tasks,
+    ):
+        stream = Stream(name, network, tasks)
+        load = Load(config, [Payments(name), Keys(name), Locks(name)], stream, tasks)
         async for line in requests:
             request = json.loads(line)
             reply = {"event": "response", "id": request.pop("id")}
@@ -237,4 +324,5 @@ async def serve(name: str, config: Path) -> None:
 
 
 if __name__ == "__main__":
+    start_tracing()
     asyncio.run(serve(sys.argv[1], Path(sys.argv[2])))

@@ -7,12 +7,15 @@ started, and finds that release's entry points there if it is not the working tr
 import asyncio
 import re
 import sys
+import tarfile
+import tomllib
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, chdir, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench.commits import wrapper_of
+from bench.commits import install, wrapper_of
+from bench.report import ROOT
 from mosaik import Consistency, GroupKey, Operator
 from mosaik.errors import GroupError
 from mosaik.testing import Cluster, ClusterNode
@@ -22,6 +25,8 @@ from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.machines import Ledger
 from tests.waiting import until
 
+#: Release 0.10.0. `.ci/run` names the commit too.
+PREVIOUS = "6ec4c96d"
 _WRAPPER = wrapper_of(Path())
 
 
@@ -37,12 +42,30 @@ class Release(NamedTuple):
         assert backends.items() >= self.backends.items(), f"{self.source} has {backends}"
 
 
+def _backends_of(pyproject: bytes) -> dict[str, str]:
+    project = tomllib.loads(pyproject.decode())["project"]
+    return dict(project["entry-points"]["mosaik.storage"])
+
+
+def install_previous(directory: Path) -> Release:
+    """Install the previous release below a directory. May raise `NotRun`."""
+    source = install(directory, PREVIOUS)
+    with tarfile.open(directory / "source.tar") as archive:
+        pyproject = archive.extractfile("mosaik/pyproject.toml")
+        assert pyproject is not None
+        return Release(source, _backends_of(pyproject.read()))
+
+
+def working_tree() -> Release:
+    return Release(ROOT, _backends_of((ROOT / "pyproject.toml").read_bytes()))
+
+
 class Deployment:
     def __init__(self, directory: Path, storage: str) -> None:
         self.cluster = Cluster(
             directory,
             storage=storage,
-            machine=f"{Ledger.__module__}:Ledger",
+            machine=f"{Ledger.__module__}:traced_ledger",
             consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
             snapshots={"keep": 1},  # Each snapshot prunes the whole log.
             wrapper=_WRAPPER,
@@ -111,6 +134,7 @@ class Deployment:
         """Have every client work through every member while this one leads, and then check everything."""
         await self.lead(leader)
         await self._ask_clients("pause")
+        await self._ask_clients("listen", senders=len(self._clients))
         self._leaders.add(str(self._members[leader].source))
         timers = {each.key for each in await self.operators[0].timers(limit=1000)}
         assert timers >= self._leaders, f"the leader lacks the timer {self._leaders - timers}"

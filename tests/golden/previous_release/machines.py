@@ -8,12 +8,29 @@ from enum import Enum
 from importlib.metadata import entry_points
 from pathlib import Path
 
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+
 import mosaik
 from mosaik import Machine, Rejected, command, query
 
 #: The directory from which this process has imported mosaik. The versions of two releases may be equal.
 SOURCE = str(Path(mosaik.__file__).parents[1])
 _BACKENDS = entry_points(group="mosaik.storage")
+
+
+def start_tracing() -> None:
+    trace.set_tracer_provider(TracerProvider())
+
+
+def traced_ledger() -> "Ledger":
+    start_tracing()
+    return Ledger()
+
+
+def _trace_id() -> int:
+    """Return the id of the active trace, or 0."""
+    return trace.get_current_span().get_span_context().trace_id
 
 
 def describe_process() -> tuple[list[str], dict[str, str]]:
@@ -48,6 +65,7 @@ class Receipt:
     payment: Payment
     #: The `SOURCE` of the leader that ran the command.
     leader: str
+    trace_id: int
 
 
 class Declined(Rejected):
@@ -61,11 +79,13 @@ class Ledger(Machine, name="ledger"):
 
     receipts: dict[int, Receipt] = {}
     settled: dict[int, int] = {}
+    #: The trace in which each receipt's timer has fired.
+    timer_traces: dict[int, int] = {}
 
     @command
     def pay(self, payment: Payment) -> Receipt:
         position = len(self.receipts)
-        self.receipts[position] = Receipt(position, payment, SOURCE)
+        self.receipts[position] = Receipt(position, payment, SOURCE, _trace_id())
         self.emit(payment.payer, payment)
         self.schedule(Ledger.settle(position), after=0.2, key=f"settle/{position}")
         # This timer never fires, so every snapshot and every later leader must have it.
@@ -89,6 +109,11 @@ class Ledger(Machine, name="ledger"):
     @command
     def settle(self, position: int) -> None:
         self.settled[len(self.settled)] = position
+        self.timer_traces[position] = _trace_id()
+
+    @query
+    def traced(self) -> list[tuple[Receipt, int]]:
+        return [(self.receipts[at], id) for at, id in self.timer_traces.items() if id]
 
     @query
     def receipt(self, position: int) -> Receipt:

@@ -1,10 +1,7 @@
 """Members of the previous release are replaced one at a time, under load from clients of both releases."""
 
 import asyncio
-import os
 import sys
-import tarfile
-import tomllib
 from contextlib import chdir, suppress
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -14,9 +11,6 @@ from unittest.mock import patch
 
 import pytest
 
-from bench.commits import install
-from bench.processes import NotRun
-from bench.report import ROOT
 from mosaik import (
     Client,
     CommandFailed,
@@ -31,74 +25,19 @@ from mosaik.testing import ClusterNode, ProcessEnded, assert_replicas_agree
 from tests.golden.previous_release.client import TIMEOUT, connect
 from tests.golden.previous_release.deployment import Deployment, Release, log_of
 from tests.golden.previous_release.machines import Currency, Ledger, Payment
+from tests.golden.previous_release.upgrade import upgrade
 from tests.groups.upgrades.shop import EDITS, SOURCE
 from tests.platforms import needs_posix
 from tests.primitives.calls.support import IMPORTS, release
 from tests.waiting import until
 
-#: Release 0.10.0. `.ci/run` names the commit too.
-PREVIOUS = "6ec4c96d"
-
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_posix("env")]
 
 
-def backends_of(pyproject: bytes) -> dict[str, str]:
-    project = tomllib.loads(pyproject.decode())["project"]
-    return dict(project["entry-points"]["mosaik.storage"])
-
-
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Release:
-    directory = tmp_path_factory.mktemp("previous-release")
-    try:
-        source = install(directory, PREVIOUS)
-    except NotRun as error:
-        if "previous-release" in os.environ.get("MOSAIK_REQUIRE", "").split(","):
-            raise
-        pytest.skip(str(error))
-    with tarfile.open(directory / "source.tar") as archive:
-        pyproject = archive.extractfile("mosaik/pyproject.toml")
-        assert pyproject is not None
-        return Release(source, backends_of(pyproject.read()))
-
-
-@pytest.fixture
-def new() -> Release:
-    return Release(ROOT, backends_of((ROOT / "pyproject.toml").read_bytes()))
-
-
-@pytest.mark.parametrize("storage", ["sqlite"])
 async def test_rolling_upgrade_under_load_keeps_everything_that_was_acknowledged(
-    tmp_path: Path, storage: str, old: Release, new: Release
+    tmp_path: Path, old: Release, new: Release
 ) -> None:
-    deployment = Deployment(tmp_path, storage)
-    first, second, third = deployment.cluster
-    async with deployment.running(members=old, clients={"old-client": old, "new-client": new}):
-        await deployment.serve(leader=first)
-
-        # One new member, which gets a snapshot from an old one, and then leads both.
-        await deployment.replace(first, new, by_snapshot=True)
-        await deployment.serve(leader=first)
-
-        # Two new members, led by the old one. The second replays the log that it wrote when it was old.
-        await deployment.replace(second, new)
-        await deployment.serve(leader=third)
-
-        # The old member falls behind, gets a snapshot from a new one, and leads from that state.
-        await deployment.replace(third, old, by_snapshot=True)
-        await deployment.serve(leader=third)
-
-        # No old member is left, but the old client is.
-        await deployment.replace(third, new)
-        await deployment.serve(leader=second)
-        await assert_replicas_agree(deployment.cluster)
-
-        receipts, _ = await first.query(Ledger.contents())
-        assert {(each.payment.payer, Path(each.leader)) for each in receipts} == {
-            (client, leader.source)
-            for client in ("old-client", "new-client")
-            for leader in (old, new)
-        }
+    await upgrade(Deployment(tmp_path, "sqlite"), old, new, rolls_back=False)
 
 
 PAYMENT = Payment("anna", 1, Decimal(5), Currency.EUR, datetime(2024, 2, 29, tzinfo=UTC))
@@ -190,6 +129,28 @@ async def test_failure_uses_up_its_key_only_while_an_old_member_may_apply_it(
         await deployment.lead(third)
         assert not await is_used_up_by_failure(client, "newer")
         await assert_replicas_agree(deployment.cluster)
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True], ids=["log", "snapshot"])
+async def test_old_member_stops_when_it_receives_read_leases(
+    tmp_path: Path, old: Release, new: Release, by_snapshot: bool
+) -> None:
+    deployment = Deployment(tmp_path, "sqlite")
+    *others, third = deployment.cluster
+    operator, _ = deployment.operators
+    async with deployment.running(members=new, clients={}):
+        await third.stop(timeout=TIMEOUT)
+        await operator.reconfigure(read_lease=0.1)
+        for node in others if by_snapshot else ():
+            await node.query(Ledger.unsettled())
+            await operator.snapshot(node.address)
+        with chdir(old.source), suppress(ProcessEnded):
+            await third.start(timeout=TIMEOUT)
+        await until(lambda: not third.is_running, TIMEOUT)
+        assert "max_voters" in log_of(third)
+
+        await third.start(timeout=TIMEOUT)
+        await deployment.lead(third)
 
 
 #: A node of the previous release stores a key. Then a client calls the node that has replaced it.

@@ -1,0 +1,158 @@
+"""What needs every member is refused beside the previous release, which stops at it afterwards."""
+
+import asyncio
+import shutil
+import subprocess
+import sys
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from bench.commits import wrapper_of
+from mosaik import CommandFailed, Group, Network, Operator
+from mosaik.errors import AdditionNotInForce, GroupError, GroupTerminated, VersionNotInForce
+from mosaik.testing import Cluster, read_log
+from tests.golden.previous_release import edits, shop, sole_node
+from tests.golden.previous_release.client import TIMEOUT
+from tests.golden.previous_release.deployment import Release
+from tests.golden.previous_release.sole_node import load, running
+from tests.platforms import needs_posix
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_posix("env")]
+
+
+@asynccontextmanager
+async def leading(cluster: Cluster, machine: Any) -> AsyncGenerator[Group[Any, Any, Any]]:
+    """Run one more member in this process, and make it the leader."""
+    data_dir = cluster.directory / "new"
+    async with (
+        asyncio.timeout(TIMEOUT),
+        Network(cluster.network, bootstrap=cluster.addresses, data_dir=data_dir) as network,
+        Operator(cluster.network, bootstrap=cluster.addresses, key=cluster.key) as operator,
+    ):
+        builder = network.groups().with_key(cluster.key).with_state_machine(machine())
+        builder = builder.with_log_storage("sqlite").with_consensus_config(cluster.consensus)
+        async with builder.join() as group:
+            await group.when().online()
+            while not group.is_leader:
+                with suppress(GroupError):  # It may not be a voter yet.
+                    await operator.transfer_leadership(network.peer)
+                await asyncio.sleep(0.05)
+            await group.when().online()
+            yield group
+
+
+async def test_features_are_refused_until_every_member_has_upgraded(
+    tmp_path: Path, old: Release
+) -> None:
+    cluster = Cluster(
+        tmp_path,
+        nodes=2,
+        machine=f"{shop.__name__}:Shop",
+        consensus={"bootstrap_delay": 0.1, "election_timeout": 2.0},
+        wrapper=wrapper_of(old.source),
+    )
+    async with cluster, cluster.client() as client:
+        await client.execute(shop.Shop.place("first"))
+        for source in edits.INDEX, edits.FIELD, edits.TYPE, edits.KEY_TYPE:
+            machine = load(source)
+            async with leading(cluster, machine) as group:
+                with pytest.raises(AdditionNotInForce):
+                    await group.execute(machine.use())
+                with pytest.raises(VersionNotInForce, match=r"runs mosaik 0\.10"):
+                    await group.upgrade()
+                with pytest.raises(VersionNotInForce, match=r"needs mosaik 0\.11 on every member"):
+                    await group.reconfigure(read_lease=0.1)
+
+        # The previous release bonds only with a member that has the same calls.
+        for source in edits.TASK, edits.COMMAND, edits.ARGUMENT:
+            with pytest.raises(
+                GroupTerminated, match=r"runs mosaik 0\.10\. Upgrade mosaik on every"
+            ):
+                async with leading(cluster, load(source)):
+                    pass
+
+        await client.execute(shop.Shop.place("last"))
+        assert await client.query(shop.Shop.everything()) == "5 first last"
+        assert all(node.is_running for node in cluster)
+
+
+class Case(NamedTuple):
+    """The code that this release runs after the original, then that of the previous one, and its outcome."""
+
+    deployed: list[str]
+    code: str
+    outcome: str
+    read_leases: tuple[float, ...] = ()
+
+
+SERVES = "serves 5 now now later later"
+STOPS = "GroupTerminated"
+CASES = {
+    "unchanged": Case([edits.ORIGINAL], edits.ORIGINAL, SERVES),
+    "struct": Case([edits.STRUCT], edits.STRUCT, SERVES),
+    "default undone": Case([edits.DEFAULT], edits.ORIGINAL, SERVES),
+    "default": Case([edits.DEFAULT], edits.DEFAULT, STOPS),
+    "failure": Case([edits.FAILURE, edits.ORIGINAL], edits.ORIGINAL, SERVES),
+    "task": Case([edits.TASK], edits.ORIGINAL, STOPS),
+    # After a restore, the previous release would not hold the calls that are left.
+    "task removed": Case([edits.TASK, edits.ORIGINAL], edits.ORIGINAL, STOPS),
+    "index": Case([edits.INDEX], edits.PLAIN_TABLE, STOPS),
+    "field": Case([edits.FIELD], edits.FIELD, STOPS),
+    "command": Case([edits.COMMAND], edits.COMMAND, STOPS),
+    # The previous release would give the first timer the default of its code, and not the recorded one.
+    "argument": Case([edits.ARGUMENT, edits.ARGUMENT_DEFAULT], edits.ARGUMENT_DEFAULT, STOPS),
+    "leases": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, read_leases=(0.05,)),
+    "leases ended": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, read_leases=(0.05, 0)),
+    "type": Case([edits.TYPE], edits.TYPE, "ConfigError"),
+    "type undone": Case([edits.TYPE], edits.ORIGINAL, STOPS),
+    "key type": Case([edits.KEY_TYPE], edits.KEY_TYPE, "ConfigError"),
+}
+
+
+async def leave_data(directory: Path, case: Case) -> list[Path]:
+    """Return the same state as a log, as a snapshot whose log is pruned, and as a backup."""
+    log, snapshot, backup = (directory / each for each in ("log", "snapshot", "backup"))
+    for number, source in enumerate([edits.ORIGINAL, *case.deployed]):
+        machine = load(source)
+        async with running(log, machine) as group:
+            with pytest.raises(CommandFailed) if source == edits.FAILURE else nullcontext():
+                await group.execute(machine.use(), idempotency_key=str(number))
+            for seconds in case.read_leases:
+                await group.reconfigure(read_lease=seconds)
+    shutil.copytree(log, snapshot)
+    backup.mkdir()
+    async with running(snapshot, load(case.deployed[-1])) as group:
+        await group.snapshot()
+        await group.backup(backup / "backup")
+    for each in log, snapshot, backup:
+        (each / "code.py").write_text(case.code)
+    return [log, snapshot, backup]
+
+
+async def test_previous_release_serves_data_correctly_or_stops(
+    tmp_path: Path, old: Release
+) -> None:
+    expected: dict[Path, str] = {}
+    for name, case in CASES.items():
+        expected |= dict.fromkeys(await leave_data(tmp_path / name, case), case.outcome)
+    expected[tmp_path / "failure" / "log"] = STOPS  # A snapshot has no trace of it.
+    leased = tmp_path / "leases" / "log" / "data"
+    before = read_log("sqlite", data_dir=leased)
+    command = [*wrapper_of(old.source), sys.executable, "-m", sole_node.__name__]
+    await asyncio.to_thread(subprocess.run, [*command, *map(str, expected)], check=True)
+    outcomes = {each: (each / "outcome").read_text() for each in expected}
+    wrong = [f"{at}: {it}" for at, it in outcomes.items() if it.partition(":")[0] != expected[at]]
+    assert not wrong, "\n".join(wrong)
+    assert len(read_log("sqlite", data_dir=leased)) == len(before), "it has led a log with leases"
+
+    # The attempt has done no harm: this release continues, and holds the tasks of the restored backup.
+    machine = load(edits.TASK)
+    for directory in (tmp_path / "task").iterdir():
+        async with running(directory, machine) as group:
+            assert (await group.query(machine.everything())).startswith("5 now now")
+            assert len(await group.tasks()) == 1
+            assert await group.release_tasks() == (directory.name == "backup")

@@ -1,0 +1,93 @@
+"""A rolling upgrade under load from clients of both releases.
+
+``python -m tests.golden.previous_release.upgrade BACKEND`` rolls it back halfway, completes it, and prints
+the counters as JSON. ``make soak PART=upgrade`` does so on every backend, with and without encryption.
+"""
+
+import argparse
+from pathlib import Path
+
+import pytest
+
+from mosaik.errors import StorageMismatch
+from mosaik.testing import assert_replicas_agree, read_log
+from tests.golden.previous_release.client import trace_id_of
+from tests.golden.previous_release.deployment import (
+    Deployment,
+    Release,
+    install_previous,
+    working_tree,
+)
+from tests.golden.previous_release.machines import Ledger
+from tests.processes.support.campaign import print_counts
+from tests.processes.support.kills import storage_of
+from tests.storage.stores import encrypted_stores
+
+
+async def upgrade(
+    deployment: Deployment, old: Release, new: Release, *, rolls_back: bool
+) -> dict[str, int]:
+    """Replace each member, check everything after each step, and return the counters."""
+    first, second, third = deployment.cluster
+    clients = {"old-client": old, "new-client": new}
+    async with deployment.running(members=old, clients=clients):
+        await deployment.serve(leader=first)
+
+        # One new member, which gets a snapshot from an old one, and then leads both.
+        await deployment.replace(first, new, by_snapshot=True)
+        await deployment.serve(leader=first)
+        assert await first.query(Ledger.traced()), "no trace has reached a timer in the mixed group"
+
+        # Two new members. The second replays the log that it wrote when it was old.
+        await deployment.replace(second, new)
+
+        if rolls_back:
+            # Both go back, and the old release leads from the stores and snapshots of the new one.
+            await deployment.serve(leader=second)
+            await deployment.replace(first, old)
+            await deployment.replace(second, old)
+            await deployment.serve(leader=second)
+            await deployment.replace(first, new)
+            await deployment.replace(second, new)
+
+        # The old member leads, falls behind, gets a snapshot from a new one, and leads from that state.
+        await deployment.serve(leader=third)
+        await deployment.replace(third, old, by_snapshot=True)
+        await deployment.serve(leader=third)
+
+        # No old member is left, but the old client is.
+        await deployment.replace(third, new)
+        await deployment.serve(leader=second)
+        await assert_replicas_agree(deployment.cluster)
+
+        receipts, _ = await first.query(Ledger.contents())
+        traced = await first.query(Ledger.traced())
+    pairs = {(each.payment.payer, Path(each.leader)) for each in receipts}
+    assert pairs == {(client, leader.source) for client in clients for leader in (old, new)}
+    for receipt, timer_trace in traced:
+        assert timer_trace == receipt.trace_id == trace_id_of(receipt.payment), receipt
+    return {"upgrades": 1, "payments": len(receipts), "traced timers": len(traced)}
+
+
+def _main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("backend")
+    parser.add_argument("--encrypted", action="store_true")
+    options = parser.parse_args()
+
+    async def run(directory: Path) -> dict[str, int]:
+        old = install_previous(directory)
+        deployment = Deployment(directory, storage)
+        with encrypted_stores(options.encrypted):
+            counts = await upgrade(deployment, old, working_tree(), rolls_back=True)
+        for node in deployment.cluster if options.encrypted else ():
+            with pytest.raises(StorageMismatch, match="no key was given"):
+                read_log(node.storage, data_dir=node.data_dir)
+        return counts
+
+    with storage_of(options.backend) as storage:
+        print_counts("upgrade", run)
+
+
+if __name__ == "__main__":
+    _main()
