@@ -240,6 +240,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
         2 * len(_KILLED_BACKENDS),
         _upgrade,
     ),
+    "leases": SoakPart("25 faults of members that read under leases", 1, _campaign("leases")),
     "mixed-code": SoakPart(
         "ten minutes of faults while each member runs other code", 1, _campaign("mixed_code")
     ),

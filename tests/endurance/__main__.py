@@ -1,9 +1,9 @@
-"""Run three members with clients, locks, watches, streams, timers and failing commands.
+"""Run three members with read leases, locks, watches, streams, timers, tasks, indexes and failing commands.
 
-They are killed, paused, partitioned and deployed with other code in turn, with one upgrade and one key
-rotation. The run fails if a check of the clients' history does, or if a member's memory, descriptors or
-disk grow after the first sixth of the run. In less than about twenty minutes, they may not have levelled
-off by then.
+They are killed, paused, partitioned and deployed with other code in turn, with one upgrade, two releases with
+additions, and one key rotation. The run fails if a check of the clients' history does, or if a member's
+memory, descriptors or disk grow after the first sixth of the run. In less than about twenty minutes, they may
+not have levelled off by then.
 """
 
 from __future__ import annotations

@@ -40,6 +40,7 @@ from mosaik.machines.protocol.factory import create_machine
 from mosaik.streams import Gap
 from tests.endurance.machines import Ledger, store
 from tests.endurance.usage import resident_memory
+from tests.processes.support.leased_reads import report_leased_reads
 
 __all__ = ["LEDGER", "Listener", "Tick", "fail_on_unhandled_error"]
 
@@ -51,6 +52,9 @@ _STREAM_BUFFER: Final = 100
 #: The entries that a group keeps in memory. On a slow machine, the default number would not be
 #: reached within the warm-up, and filling up would look like a leak.
 _CACHED_ENTRIES: Final = 1024
+#: Likewise for a `Machine`'s decoded values, and for the shards of a collection, which stay when they empty.
+_CACHED_BYTES: Final = 64 << 10
+_SHARDS: Final = 31
 
 
 class Tick(NamedTuple):
@@ -150,6 +154,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
     assert config.group.key_file is not None
     key_file = Path(config.group.key_file)
     key, machine, listener = GroupKey.from_file(key_file), store(), Listener()
+    report_leased_reads(lambda kind: listener.counts.update([kind]))
 
     def report_of_ledger(event: str, **fields: object) -> None:
         report(f"ledger {event}", **fields)
@@ -158,7 +163,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
         report("listening", peer=str(network.peer))
         keys = network.groups().with_key(key).with_state_machine(machine).join()
         builder = network.groups().with_key(key.derive(LEDGER))
-        ledger = builder.with_state_machine(create_machine(config.group.machine)).join()
+        ledger = builder.with_state_machine(create_machine(config.groups[LEDGER].machine)).join()
         duties: list[Coroutine[Any, Any, Any]] = [
             stop.wait(),
             fail_on_unhandled_error(),
@@ -184,7 +189,11 @@ def _main() -> None:
     configure_logging(config.logging)
     small_cache = partial(Parameters, tail_entries=_CACHED_ENTRIES)
     try:
-        with patch("mosaik.groups.config.Parameters", small_cache):
+        with (
+            patch("mosaik.groups.config.Parameters", small_cache),
+            patch("mosaik.machines.machine.cells._CACHE_BYTES", _CACHED_BYTES),
+            patch("mosaik.machines.machine.rows.collection._SHARDS", _SHARDS),
+        ):
             run_async(_serve(config, writer.report))
     finally:
         writer.close()

@@ -1,8 +1,9 @@
 """The rounds of the run: a fault under load, and then the checks.
 
-A restart would hide a leak, so the first member is never killed. The upgrade restarts it, and
-therefore happens during the warm-up, which is the first sixth of the run. The later deployments pass it
-over, so it applies the commands of code that it does not have, and leads members that have other code.
+A restart would hide a leak, so the first member is never killed. A new version or an addition must restart
+it, and therefore comes during the warm-up, which is the first sixth of the run, or after the last sample. The
+other deployments pass it over, so it applies the commands of code that it does not have, and leads members
+that have other code.
 """
 
 from __future__ import annotations
@@ -19,15 +20,20 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final
 
-from mosaik import GroupKey, Operator
-from mosaik.errors import GroupError, WrongKey
+import pytest
+
+from mosaik import Client, GroupKey, Operator
+from mosaik.errors import GroupError, VersionNotInForce, WrongKey
 from mosaik.machines.key_value import Get
+from mosaik.machines.protocol.calls import Command
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import ProcessEvent
 from tests.endurance import machines, member
+from tests.endurance.machines import CountingLedger, SortingLedger
 from tests.endurance.usage import Usage, measure
 from tests.endurance.workload import TIMEOUT, Site, Workload, connect, until
 from tests.processes.support.kills import FAST
+from tests.processes.support.leased_reads import ON_FOLLOWER, ON_LEADER
 
 __all__ = ["Run", "make_cluster"]
 
@@ -37,6 +43,7 @@ _END_OF_WARM_UP: Final = 1 / 6
 _ROTATION: Final = 1 / 2
 #: The range of a fault's duration in seconds: from below an election timeout to beyond a lock's TTL.
 _FAULT_SECONDS: Final = (0.2, 6.0)
+_READ_LEASE: Final = 0.5
 _ROUND_TIMEOUT: Final = 3 * TIMEOUT
 #: A member takes two per second, so these span a trim of its heap.
 _MEMORY_READINGS: Final = 24
@@ -47,15 +54,23 @@ def make_cluster(directory: Path, storage: str) -> Cluster:
     cluster = Cluster(
         directory,
         storage=storage,
-        consensus=FAST,
+        consensus={**FAST, "read_lease": _READ_LEASE},
         snapshots={"entries": 500},
-        machine=f"{machines.__name__}:Ledger",
+        machine=f"{machines.__name__}:store",
         instrumented=True,
         wrapper=[sys.executable, "-m", member.__name__],
     )
     for node in cluster:
         node.settings["storage"]["url"] = node.storage.removeprefix("switched+")
+        _install(machines.Ledger, node)
     return cluster
+
+
+def _install(build: type[machines.Ledger], node: ClusterNode) -> None:
+    node.settings[f"groups.{member.LEDGER}"] = {
+        "machine": f"{machines.__name__}:{build.__name__}",
+        "key_file": "unused",  # The member derives this group's key.
+    }
 
 
 class Run:
@@ -90,14 +105,17 @@ class Run:
         async with self._clients(cluster.key):
             await self._rounds_until(_UPGRADE, cycle(faults))
             await self._round(self._upgrade)
+            await self._round(lambda: self._release(CountingLedger, CountingLedger.take_stock()))
             await self._rounds_until(_ROTATION, with_deployments)
             await self._round(lambda: self._replace_key(both))
         async with self._clients(both.keys[0]):
             await self._round(self._retire_key)
             await self._rounds_until(1, with_deployments)
+            # The others have lost their counts in restarts.
+            of_first = Counter[str](_progress(cluster.nodes[0])["counts"])
+            await self._round(lambda: self._release(SortingLedger, SortingLedger.check_sorting()))
             await self._workload.check_window()
-        # The others have lost their counts in restarts.
-        return self._counts + Counter[str](_progress(cluster.nodes[0])["counts"])
+        return self._counts + of_first
 
     @asynccontextmanager
     async def _clients(self, key: GroupKey) -> AsyncGenerator[None]:
@@ -134,7 +152,7 @@ class Run:
             f"every member has {books}",
         )
         usages = list(map(_usage, self._cluster))
-        if self._elapsed() > _END_OF_WARM_UP * self._seconds:
+        if _END_OF_WARM_UP < self._elapsed() / self._seconds < 1:
             for samples, usage in zip(self.samples.values(), usages, strict=True):
                 samples.append(usage)
         print(
@@ -148,7 +166,7 @@ class Run:
         )
 
     async def _wait_for_recovery(self) -> None:
-        """Wait until each member serves, and has received a new item from every member's stream."""
+        """Wait until each member has a new item from every member's stream, and reads under a lease again."""
         cluster, now = self._cluster, time.monotonic()
 
         def hears_all(node: ClusterNode) -> bool:
@@ -156,6 +174,11 @@ class Run:
             return len(heard) == len(cluster.nodes)
 
         await until(lambda: all(map(hears_all, cluster)), "every member hears every producer")
+        before = {node: _leased_reads(node) for node in cluster}
+        await until(
+            lambda: all(_leased_reads(node) > before[node] for node in cluster),
+            "every member has served a read under a lease",
+        )
         await cluster.wait_online(timeout=TIMEOUT)
 
     async def _choose_victim(self, among: tuple[ClusterNode, ...]) -> tuple[ClusterNode, str]:
@@ -168,7 +191,7 @@ class Run:
         await asyncio.gather(self._workload.fail_command(), victim.kill())
         assert victim.process.exit_status == -signal.SIGKILL, f"{name} exited on its own"
         await asyncio.sleep(self._rng.uniform(*_FAULT_SECONDS))
-        await victim.start()
+        await victim.start(timeout=TIMEOUT)
         self._counts["kills"] += 1
         return f"killed {name}"
 
@@ -197,6 +220,25 @@ class Run:
         await _roll_out(machines.LedgerV2, self._cluster.nodes)
         self._counts["upgrades"] += 1
         return "upgraded the application"
+
+    async def _release(self, build: type[machines.Ledger], added: Command[bool]) -> str:
+        """Roll out additions. Their command is refused until the last member has them, and then succeeds."""
+        cluster, key = self._cluster, self._key.derive(member.LEDGER)
+        await _roll_out(build, cluster.nodes[1:])
+        async with Client(
+            cluster.network, bootstrap=cluster.addresses, key=key, machine=build(), timeout=TIMEOUT
+        ) as client:
+            with pytest.raises(VersionNotInForce):
+                await client.execute(added)
+            await _roll_out(build, cluster.nodes[:1])
+            async with asyncio.timeout(TIMEOUT):
+                while True:
+                    with suppress(VersionNotInForce):
+                        assert (await client.execute(added)).result, "an index is wrong"
+                        break
+                    await asyncio.sleep(0.1)
+        self._counts["releases with additions"] += 1
+        return f"released {build.__name__}"
 
     async def _deploy(self) -> str:
         """Change the body of a command without a new version, and see the new one run."""
@@ -239,12 +281,20 @@ class Run:
 
 async def _roll_out(build: type[machines.Ledger], nodes: tuple[ClusterNode, ...]) -> None:
     for node in nodes:
-        await node.deploy(f"{machines.__name__}:{build.__name__}")
+        await node.stop(timeout=TIMEOUT)
+        _install(build, node)
+        await node.start(timeout=TIMEOUT)
+        await node.wait_online(timeout=TIMEOUT)
         await node.wait_for_event("ledger online", timeout=TIMEOUT)
 
 
 async def _close(site: Site) -> None:
     await asyncio.gather(site.keys.close(), site.ledger.close())
+
+
+def _leased_reads(node: ClusterNode) -> int:
+    counts = Counter[str](_progress(node)["counts"])
+    return counts[ON_LEADER] + counts[ON_FOLLOWER]
 
 
 def _usage(node: ClusterNode) -> Usage:

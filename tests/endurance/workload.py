@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from mosaik import Client, GroupKey, MosaikError, Rejected
+from mosaik import Client, DuplicateKey, GroupKey, MosaikError, Rejected
 from mosaik.coordination import KV, LeaseIsAlive, Lock, LockLease
 from mosaik.errors import CommandFailed, LeaseLost
 from mosaik.machines.key_value import Delete, Get, Put
@@ -29,7 +29,7 @@ from mosaik.testing import Cluster, ClusterNode, Recorder
 from mosaik.testing.linearizability import assert_linearizable
 from mosaik.testing.processes.process import RequestFailed
 from mosaik.transport.tls import TlsTransport
-from tests.endurance.machines import Books, Ledger, store
+from tests.endurance.machines import KEPT_PARCELS, Books, Ledger, store
 from tests.endurance.member import LEDGER
 from tests.testing.linearizability.key_value_model import KeyValueModel
 
@@ -50,6 +50,7 @@ _PROGRESS: Final = (
     "locks",
     "fenced writes",
     "timers",
+    "tasks",
 )
 
 
@@ -109,7 +110,7 @@ def connect(cluster: Cluster, node: ClusterNode, key: GroupKey) -> Site:
 
 
 class Workload:
-    """Reads, writes, locks, watches, timers and failing commands.
+    """Reads, writes, locks, watches, timers, tasks, indexes and failing commands.
 
     Attributes:
         sites: The clients. Set or replace them while there is neither `load` nor `watches`.
@@ -213,8 +214,16 @@ class Workload:
 
     async def _book(self, site: Site) -> None:
         draw = self._rng.random()
-        if draw < 0.7:
+        label = next(self._values).decode()
+        if draw < 0.45:
             await self.add(site)
+        elif draw < 0.65:
+            await site.ledger.execute(Ledger.order([label]))
+            self.counts["tasks"] += 1
+        elif draw < 0.7:
+            with pytest.raises(DuplicateKey):
+                await site.ledger.execute(Ledger.order([label, label]))
+            self.counts["duplicates refused"] += 1
         elif draw < 0.9:
             await site.ledger.execute(Ledger.arm(self._rng.randrange(3)))
             self.counts["timers"] += 1
@@ -290,18 +299,20 @@ class Workload:
             assert acknowledged <= seen, f"a watch missed the values {acknowledged - seen}"
 
     async def check_ledger(self, migrations: int) -> Books:
-        """Check that each addition, timer and migration took effect once, and no failed command did."""
+        """Check that each addition, timer, task and migration took effect once, and no failed command did."""
         ledger, before = self.sites[0].ledger, self.counts["additions"]
         total, timers = before + len(self._totals), self.counts["timers"]
         assert sorted(self._totals) == list(range(before + 1, total + 1)), sorted(self._totals)
         self.counts["additions"] = total
         self._totals.clear()
+        tasks = self.counts["tasks"]
         async with asyncio.timeout(TIMEOUT):
             while (books := await ledger.query(Ledger.books())).fired < timers or (
-                books.migrations < migrations
+                books.migrations < migrations or books.shipped < tasks
             ):
                 await asyncio.sleep(0.1)
-        expected = Books(total, self.counts["fees"], timers, timers, 0, migrations)
+        parcels = tasks, tasks, min(tasks, KEPT_PARCELS), 0
+        expected = Books(total, self.counts["fees"], timers, timers, 0, migrations, *parcels)
         assert books == expected, f"{books} after {self.counts}"
         return expected
 

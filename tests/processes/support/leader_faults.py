@@ -1,4 +1,4 @@
-"""Faults that replace the leader of a `Cluster`."""
+"""Faults of the leader of a `Cluster`, or of another node."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from mosaik.testing import Cluster
+from mosaik.testing import Cluster, ClusterNode
 from tests.processes.support.suspension import SUSPEND
 
-__all__ = ["LEADER_FAULTS", "failed_leader"]
+__all__ = ["LEADER_FAULTS", "failed_leader", "failed_node"]
 
 LEADER_FAULTS: Final = ("pause", "partition", "kill")
 
@@ -22,28 +22,34 @@ async def failed_leader(cluster: Cluster, fault: str) -> AsyncGenerator[None]:
     Besides `LEADER_FAULTS` there is "suspend", for a cluster that has the wrapper of `suspension`. As
     with a virtual machine, the leader resumes before the traffic that it has missed is sent again.
     """
-    leader = await cluster.leader()
+    async with failed_node(cluster, await cluster.leader(), fault):
+        yield
+
+
+@asynccontextmanager
+async def failed_node(cluster: Cluster, victim: ClusterNode, fault: str) -> AsyncGenerator[None]:
+    """Do as `failed_leader` to any node. Enter once one of the others leads."""
     if fault == "pause":
-        leader.pause()
+        victim.pause()
     elif fault == "suspend":
-        leader.process.send_signal(SUSPEND)
-        cluster.partition([leader])
+        victim.process.send_signal(SUSPEND)
+        cluster.partition([victim])
     elif fault == "partition":
-        cluster.partition([leader])
+        cluster.partition([victim])
     else:
-        await leader.kill()
-        assert leader.process.exit_status == -signal.SIGKILL, f"{leader.name} exited on its own"
-    await cluster.leader(among=[node for node in cluster if node is not leader])
+        await victim.kill()
+        assert victim.process.exit_status == -signal.SIGKILL, f"{victim.name} exited on its own"
+    await cluster.leader(among=[node for node in cluster if node is not victim])
     yield
     if fault == "pause":
-        leader.resume()
+        victim.resume()
     elif fault == "suspend":
-        leader.resume()
-        while leader.leader_term is not None:
-            await leader.wait_for_event(lambda _: True, after=leader.event_count)
+        victim.resume()
+        while victim.leader_term is not None:
+            await victim.wait_for_event(lambda _: True, after=victim.event_count)
         cluster.heal()
     elif fault == "partition":
         cluster.heal()
     else:
-        await leader.start()
+        await victim.start()
     await cluster.wait_online()
