@@ -1,4 +1,4 @@
-"""A node with what 0.11 added to the state: tasks, an index, failed timers and times with a zone.
+"""A node with what 0.11 added: tasks, an index, failed timers, read leases and times with a zone.
 
 Each is once in the snapshot, and once in the log after it.
 """
@@ -77,6 +77,7 @@ async def record_background(data_dir: Path) -> None:
     start = datetime(2026, 1, 2, tzinfo=ZoneInfo(_ZONE))
     async with asyncio.timeout(60), _running(data_dir, safe_mode=False) as group:
         for stage in _STAGES:
+            await group.reconfigure(read_lease=0.01 if stage == "in the snapshot" else 0.02)
             await group.execute(Diary.book(Visit(stage, start)))
             while not all(timer.failures for timer in await group.timers()):
                 await asyncio.sleep(0.01)
@@ -87,6 +88,7 @@ async def record_background(data_dir: Path) -> None:
 async def check_background(data_dir: Path) -> None:
     """Assert that the node has what was recorded. In safe mode, no timer can fail anew."""
     async with _running(data_dir, safe_mode=True) as group:
+        assert group.settings.read_lease == 0.02
         assert {each.key for each in await group.tasks()} == set(_STAGES)
         assert {each.key for each in await group.timers() if each.failures} == set(_STAGES)
         for stage in _STAGES:

@@ -111,7 +111,8 @@ class CellCodec:
 
     def encode(self, value: Any, path: str, check: Callable[[], None]) -> Encoded:
         """Encode a value, and call `check` now and then. Errors extend `path` to the part at fault."""
-        if value.__class__ in ATOMS:
+        cls = value.__class__
+        if cls in ATOMS:
             return value if is_own_cell(value) else pack((value, None)), (), ()
         if (flat := self._writer.write_flat(value)) is not None:
             return flat

@@ -174,7 +174,7 @@ def test_plans_agree_on_values_of_changed_classes() -> None:
         _seen: int = 1
 
     record = partial(make_dataclass, "Model")
-    versions = [
+    versions: list[Any] = [
         Model,
         pydantic.create_model("Model", a=(Any, ...)),
         record([("a", Any)]),
