@@ -22,6 +22,8 @@ from tests.simulation.world.node import SimNode
 OLD, NEW = release(SOURCE), release(SOURCE, *EDITS)
 URGENT = release(SOURCE, *EDITS, ("urgent: bool = False", "urgent: bool = True"))
 PLAIN = release(SOURCE, ("class Request(BaseModel)", "@dataclass\nclass Request"))
+#: Seconds. The timer takes 60 of log time, which runs 1% slower if a new leader's clock is behind.
+UNTIL_TIMER = 61
 
 
 class Rollout:
@@ -150,7 +152,7 @@ def test_old_client_and_old_timer_keep_the_recorded_default_after_it_is_edited()
         assert group.execute(client, OLD.put("old"), key="old") == ["old"]
         assert group.execute(group.nodes[0], URGENT.put("old", urgent=False), key="old") == ["old"]
         assert group.execute(group.nodes[0], URGENT.put("new")) == ["new!"]
-        group.cluster.run_for(60)
+        group.cluster.run_for(UNTIL_TIMER)
         assert group.calls() == ["old", "new!", "timer"]
 
 
@@ -161,7 +163,7 @@ def test_timer_of_a_new_leader_fires_on_an_old_one() -> None:
         _, refused = group.execute(new, NEW.Shop.later("a", False), NEW.Shop.later("b", True))
         assert_refused(refused, "it schedules the argument Shop.put(urgent)")
         group.deploy(OLD, leader=old)
-        group.cluster.run_for(60)
+        group.cluster.run_for(UNTIL_TIMER)
         assert group.calls() == ["a"]
 
 
@@ -194,7 +196,7 @@ def test_calls_and_timers_survive_a_change_between_model_and_dataclass(
             ]
         group.deploy(second, old, other)
         assert group.execute(client, first.put("c")) == ["c"]
-        group.cluster.run_for(60)
+        group.cluster.run_for(UNTIL_TIMER)
         assert group.calls()[-1] == "timer"
 
 
