@@ -13,6 +13,7 @@ from mosaik.admin.rebind import rebind_store
 from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.config import Observer
+from mosaik.primitives.machine_record import BARRIER_CLASS, ROW_SCHEMA, call_defaults_of
 from tests.groups.runtime.snapshots.harness import force_new_cluster, running
 from tests.groups.upgrades.releases import attribute, field, method, release
 from tests.groups.upgrades.support import Node, Nodes
@@ -50,11 +51,11 @@ async def state_of(node: Path, code: Any) -> str:
         return state
 
 
-async def rebind(node: Path, code: Any) -> None:
+async def rebind(node: Path, code: Any, previous: Any = EDITED) -> None:
     async with running(node.with_name("other"), code()) as group:
         assert group._running.opened is not None
         identity = group._running.opened.identity
-    async with running(node, EDITED()) as group:
+    async with running(node, previous()) as group:
         identity = replace(identity, peer=group._running.node.peer)
     rebind_store("sqlite", node, identity, code())
 
@@ -95,6 +96,26 @@ async def test_rebind_refuses_a_machine_that_lacks_stored_state(
     await write_history(node, tmp_path / "backup", is_pruned=is_pruned)
     with pytest.raises(ConfigError, match=r"cannot rebind.*Shop\.sold was removed"):
         await rebind(node, release(method("refund"), ('name="shop"', 'name="store"')))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_grown", [False, True])
+async def test_rebind_keeps_the_defaults_of_arguments_and_the_barrier(
+    tmp_path: Path, has_grown: bool
+) -> None:
+    node, argument = tmp_path / "node", ("statement: str", "statement: str, count: int = 1")
+    grown = release(argument)
+    renamed = release(argument, ("= 1)", "= 2)"), ('name="shop"', 'name="store"'))
+    for code in [release(), grown] if has_grown else [grown]:
+        async with running(node, code()) as group:
+            await group.execute(code.run("pass"))
+    await rebind(node, renamed, grown)
+    async with running(node, renamed()) as group:
+        applier = group._running.host.applier
+        await until(lambda: applier.code.describes(applier.machine_record))
+        record = applier.machine_record
+    assert [*call_defaults_of(record).values()] == ([b"\x01"] if has_grown else [])
+    assert (ROW_SCHEMA + BARRIER_CLASS in dict(record.types)) == has_grown
 
 
 def returns_true(_: object) -> bool:

@@ -71,11 +71,11 @@ class RowsCode(MachineCode):
     def successor(
         self, previous: MachineRecord | None, version: int, *, may_pin: bool
     ) -> MachineRecord:
-        previous = previous and self._own_part(previous)
         pin = may_pin or (previous is not None and revision_of(previous) is not None)
         structure = self.record(version)
         if previous is not None:
             structure = recording.with_barrier(structure, previous, may_add=may_pin)
+            previous = self._own_part(previous)
         return recording.successor(self._definition, structure, previous, pin=pin)
 
     def amended(self, record: MachineRecord, *, may_pin: bool) -> MachineRecord:
@@ -158,10 +158,10 @@ class RowsCode(MachineCode):
         self._runner.enforce(self._own_part(record))
 
     def _own_part(self, record: MachineRecord) -> MachineRecord:
-        """After a rebind, the schema is that of another machine, but the rows still need their defaults."""
+        """After a rebind, the record is another machine's, but rows and timers still need its defaults."""
         if self.describes(record):
             return record
         revision = revision_of(record)
         if revision is None:
             return MachineRecord(record.version)
-        return with_revision(MachineRecord(record.version, defaults=record.defaults), revision)
+        return with_revision(replace(record, signature=b"", types=()), revision)
