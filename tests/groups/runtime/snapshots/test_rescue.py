@@ -13,6 +13,7 @@ from mosaik.admin.force_new import outside, plan
 from mosaik.admin.force_new.apply import apply_plan
 from mosaik.admin.force_new.plan import RecoveryPlan, make_plan
 from mosaik.cli import main
+from mosaik.consensus.state.core import Core
 from mosaik.errors import (
     ConfigError,
     GroupTerminated,
@@ -64,6 +65,14 @@ async def lose_entries(cluster: Cluster, size: int) -> list[Member]:
     return members
 
 
+async def lose_only_entries(cluster: Cluster) -> list[Member]:
+    """Like `lose_entries`, but the three members can restart, which a lost hard state would prevent."""
+    with pytest.MonkeyPatch.context() as patch:
+        # New positions would change the hard state once per heartbeat interval.
+        skips(Core.record_position).plant(patch)
+        return await lose_entries(cluster, 3)
+
+
 async def plan_for(members: list[Member]) -> RecoveryPlan:
     for each in members:
         await each.group.close()
@@ -93,7 +102,7 @@ async def test_recovery_continues_from_the_newest_state_of_any_member(cluster: C
 
 @pytest.mark.slow
 async def test_saved_state_outlasts_a_restart_on_the_rolled_back_stores(cluster: Cluster) -> None:
-    members = await lose_entries(cluster, 3)
+    members = await lose_only_entries(cluster)
     for each in members:
         await each.group.close()
         each.join()
@@ -160,7 +169,7 @@ async def test_saved_state_outlasts_a_failed_read_at_a_restart(
     async def fail(*_: object) -> None:
         raise SnapshotUnavailable("the server is busy")
 
-    member, *_ = members = await lose_entries(cluster, 3)
+    member, *_ = members = await lose_only_entries(cluster)
     await member.group.close()
     with monkeypatch.context() as patch:
         patch.setattr(SnapshotArchive, "_scan", fail)
