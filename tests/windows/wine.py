@@ -33,6 +33,21 @@ LIBRARY bcryptprimitives.dll
 EXPORTS
 ProcessPrng = advapi32.SystemFunction036
 """
+#: Wine 8.0 lacks CopyFile2, which shutil does without, and PssCaptureSnapshot, which `os.getppid` calls.
+_SITE_CUSTOMIZE: Final = """\
+import _winapi, os
+
+vars(_winapi).pop("CopyFile2", None)
+
+def getppid():
+    import ctypes
+    basic = (ctypes.c_size_t * 6)()  # PROCESS_BASIC_INFORMATION
+    query = ctypes.WinDLL("ntdll").NtQueryInformationProcess
+    assert query(ctypes.c_void_p(-1), 0, basic, ctypes.sizeof(basic), None) == 0
+    return basic[5]
+
+os.getppid = getppid
+"""
 
 PYTHON: Final = ("wine", str(_VENV / "Scripts/python.exe"))
 #: The program that `PYTHON` launches.
@@ -134,8 +149,7 @@ def _install_packages() -> None:
     pip = [sys.executable, "-m", "pip", "install", "--no-compile", f"--target={packages}"]
     _run(*pip, "--no-deps", "--no-build-isolation", "--editable", ROOT)
     (packages / "clone.pth").write_text(f"Z:{ROOT}\n")
-    # Wine 8.0 lacks this call, and shutil does without it.
-    (packages / "wine.pth").write_text("import _winapi; vars(_winapi).pop('CopyFile2', None)\n")
+    (packages / "sitecustomize.py").write_text(_SITE_CUSTOMIZE)
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     (installed,) = distributions(path=[str(packages)])
     wanted = _for_windows([*(installed.requires or ()), *project["dependency-groups"]["portable"]])
