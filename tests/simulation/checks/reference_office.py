@@ -304,6 +304,9 @@ class ReferenceOffice:
             (contents, tip, entry.time_ms, self._version, _caller_of(entry)),
         )
         self.tips[call.request] = tip
+        if self._schedules_addition(call, release):
+            self._ledger.counts["writes of an addition refused"] += 1
+            return REFUSED
         match call.action:
             case Action.REJECT:
                 return "Rejected", run.token
@@ -322,6 +325,13 @@ class ReferenceOffice:
             case _:
                 return self._sell(entry, call, run)
         return run.token
+
+    def _schedules_addition(self, call: Call, release: Release) -> bool:
+        """Return True if ``schedule`` raises, which it does before the command can reject or fail."""
+        if call.later is None or call.is_resale or call.action in (Action.LOOK, Action.REFUND):
+            return False
+        is_early = Addition.ARGUMENT in release.additions & ~self._in_force
+        return is_early and release.default != self._defaults.get(Addition.ARGUMENT)
 
     def _require_may_lead(self, entry: Entry[Any], release: Release) -> None:
         """Require that a leader's code fits, and that the defaults of all its state are recorded."""
@@ -347,8 +357,6 @@ class ReferenceOffice:
         waiting = value if action == Action.WAIT and Addition.ATTRIBUTE in has else state.waiting
         is_box = seat.is_box or (action == Action.BOX and Addition.MEMBER in has)
         stored = {Addition.FIELD: row, Addition.ATTRIBUTE: waiting, Addition.MEMBER: is_box or None}
-        if call.later is not None and not call.is_resale and Addition.ARGUMENT in has:
-            stored[Addition.ARGUMENT] = release.default  # The timer holds it.
         for addition in ~self._in_force:
             if stored.pop(addition, None) not in (None, self._defaults.get(addition)):
                 self._ledger.counts["writes of an addition refused"] += 1
