@@ -14,8 +14,10 @@ from mosaik.blocking import loop
 from mosaik.groups.runtime.requests import session
 from mosaik.machines import Counter
 from mosaik.testing import MemoryGroup
+from tests.platforms import needs_linux
 
 
+@needs_linux("virtual time")
 async def test_memory_group_is_online_at_once_and_ignores_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
