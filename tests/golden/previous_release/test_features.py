@@ -34,8 +34,8 @@ async def leading(cluster: Cluster, machine: Any) -> AsyncGenerator[Group[Any, A
         Operator(cluster.network, bootstrap=cluster.addresses, key=cluster.key) as operator,
     ):
         builder = network.groups().with_key(cluster.key).with_state_machine(machine())
-        builder = builder.with_log_storage("sqlite").with_consensus_config(cluster.consensus)
-        async with builder.join() as group:
+        stored = builder.with_log_storage("sqlite").with_consensus_config(cluster.consensus)
+        async with stored.join() as group:
             await group.when().online()
             while not group.is_leader:
                 with suppress(GroupError):  # It may not be a voter yet.
