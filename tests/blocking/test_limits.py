@@ -58,6 +58,7 @@ def blocked() -> Generator[None]:
         left.set()
 
 
+@pytest.mark.slow
 def test_each_kind_of_call_raises_its_own_error_while_the_loop_is_blocked(network: Network) -> None:
     hasty = Client("test", bootstrap=network.addresses, key=KEY, machine=KeyValue(), timeout=SHORT)
     kv = KV(hasty)

@@ -201,6 +201,7 @@ def project(
     return project
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", EDITS)
 async def test_file_and_group_predict_whether_a_node_starts(project: Project, name: str) -> None:
     changes, line = EDITS[name]
@@ -251,6 +252,7 @@ async def test_check_refuses_another_machine_and_an_older_version(project: Proje
             assert (status, "version 2 of the state machine is in force" in text) == (1, True)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
@@ -390,6 +392,7 @@ async def test_additions_are_shown_while_pending_and_once_recorded(
     assert "records the default of Order.note" in text
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_inside", [True, False])
 @pytest.mark.parametrize("has_snapshot", [True, False])
 async def test_refusal_on_a_sole_node_has_a_remedy_that_works(

@@ -76,12 +76,14 @@ def test_recorded_key_file_is_written_back_unchanged(
     assert Path(name).read_bytes() == Path("keys", name).read_bytes()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.usefixtures("unpacked")
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_recorded_node_starts_with_its_state(variant: str) -> None:
     asyncio.run(check_node(Path("keys"), Path(variant), variant, is_new_cluster=False))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.usefixtures("unpacked")
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_recorded_backup_restores_its_state(variant: str) -> None:

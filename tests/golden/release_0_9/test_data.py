@@ -99,6 +99,7 @@ async def test_restore_refuses_old_snapshot_that_was_unreadable_at_the_start(
             pass
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", OLD)
 @pytest.mark.parametrize("tool", [copy, repair, recover, rebind])
 def test_tool_refuses_old_data_unchanged(tool: Callable[[str], object], name: str) -> None:
@@ -137,6 +138,7 @@ async def test_plain_machine_starts_from_its_snapshot_of_0_9() -> None:
         assert await group.query(Counter.Value()) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_online", [True, False])
 async def test_history_begins_after_a_retained_old_snapshot_and_says_so(
     is_online: bool, caplog: pytest.LogCaptureFixture

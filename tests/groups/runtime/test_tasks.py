@@ -163,6 +163,7 @@ async def test_status_and_metrics_show_failures_without_application_data() -> No
         await until(lambda: not messages(group))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("queue", [None, "q"])
 async def test_status_reports_a_backlog(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, queue: str | None

@@ -56,6 +56,7 @@ async def spans_of(node: ClusterNode) -> list[Row]:
     return [*await node.query(Shop.spans(), strong=False)]
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_trace_spans_processes_through_kill_of_leader(tmp_path: Path) -> None:
     machine, consensus = f"{Shop.__module__}:traced_shop", {"election_timeout": 2.0}
@@ -111,6 +112,7 @@ async def test_follower_offers_no_context_on_bond_of_previous_release(nodes: Nod
     assert paths(finished()) == {"request > execute tick"}
 
 
+@pytest.mark.slow
 async def test_timer_keeps_its_trace_through_snapshot_and_restart(nodes: Nodes) -> None:
     (node,) = await nodes.form(Shop())
     with span("request"):

@@ -69,6 +69,7 @@ ADDITIONS: dict[str, tuple[Edit, str, str]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", ADDITIONS)
 def test_addition_is_stored_only_once_in_force_and_then_ends_the_way_back(kind: str) -> None:
     edit, statement, named = ADDITIONS[kind]

@@ -76,6 +76,7 @@ def assert_refused(outcome: object, name: str) -> None:
     assert name in str(outcome)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_leader_new", [False, True])
 def test_only_the_calls_that_need_an_addition_wait_for_every_member(is_leader_new: bool) -> None:
     early = {
@@ -118,6 +119,7 @@ def test_refused_call_keeps_its_key_while_a_member_may_run_the_previous_release(
             assert group.execute(old, OLD.put("y"), key="kept") == ["y"]
 
 
+@pytest.mark.slow
 def test_retry_matches_its_key_whichever_release_sends_and_leads() -> None:
     keys: list[str] = []
 
@@ -156,6 +158,7 @@ def test_old_client_and_old_timer_keep_the_recorded_default_after_it_is_edited()
         assert group.calls() == ["old", "new!", "timer"]
 
 
+@pytest.mark.slow
 def test_timer_of_a_new_leader_fires_on_an_old_one() -> None:
     with rollout() as group:
         old, new, _ = group.nodes
@@ -180,6 +183,7 @@ def test_removed_command_is_refused_without_an_effect() -> None:
         assert group.calls() == ["a", "b"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), [(OLD, PLAIN), (PLAIN, OLD)])
 def test_calls_and_timers_survive_a_change_between_model_and_dataclass(
     first: Any, second: Any

@@ -39,6 +39,7 @@ ATTRIBUTES = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_added", [False, True])
 @pytest.mark.parametrize("kind", ATTRIBUTES)
 def test_attribute_keeps_its_value_when_its_default_is_edited(kind: str, is_added: bool) -> None:
@@ -70,6 +71,7 @@ FIELDS = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", FIELDS)
 def test_field_keeps_its_value_when_its_default_is_edited(kind: str) -> None:
     old, new, value = FIELDS[kind]

@@ -185,6 +185,7 @@ def store_of(of: Any) -> Any:
     return Store
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", CASES | DECLARED_ONLY)
 def test_value_passes_commands_timers_queries_rows_and_results_unchanged(name: str) -> None:
     of, values = (CASES | DECLARED_ONLY)[name]
@@ -199,6 +200,7 @@ def test_value_passes_commands_timers_queries_rows_and_results_unchanged(name: s
             assert exactly(harness.query(store.pair(key, value))) == exactly((value, value))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", CASES)
 async def test_value_reaches_a_group_a_client_and_their_watchers_unchanged(name: str) -> None:
     of, values = CASES[name]
@@ -373,6 +375,7 @@ def test_type_that_every_replica_must_read_alike_is_still_refused(of: Any) -> No
         require_round_trip(of)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error")
 def test_check_machine_generates_everyday_types() -> None:
     check_machine(store_of(tuple[Hook, pydantic.IPvAnyAddress, Sequence[Path]]), examples=5)

@@ -120,6 +120,7 @@ def encoded(module: Any, arguments: str = "") -> tuple[bytes, bytes]:
     return call, codec.encode_key("key", call)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("edit", ADDITIONS, ids=lambda edit: edit.use)
 def test_addition_is_left_out_while_unused_and_named_otherwise(edit: Addition) -> None:
     new = release(SOURCE, (edit.before, edit.after))

@@ -146,6 +146,7 @@ def test_source_of_a_value_evaluates_to_it() -> None:
     assert repr(names["value"]) == repr(value)
 
 
+@pytest.mark.slow
 def test_check_warns_about_what_it_could_not_check() -> None:
     @dataclass
     class Secret:

@@ -76,10 +76,12 @@ def test_check_without_fork_still_finds_state_in_a_local(monkeypatch: pytest.Mon
     assert "the leader changes" in report_of(LocalIds, examples=5)
 
 
+@pytest.mark.slow
 def test_check_passes_random_values_and_a_global_that_affects_nothing() -> None:
     check_machine(Harmless, examples=4)
 
 
+@pytest.mark.slow
 @needs_posix("fork")
 def test_ids_from_a_global_are_found_only_because_the_leader_changes(
     monkeypatch: pytest.MonkeyPatch,
@@ -134,5 +136,6 @@ def test_harness_passes_a_query_with_random_text() -> None:
     assert {harness.query(Harmless.toss()) for _ in range(50)} == {"a", "b"}
 
 
+@pytest.mark.slow
 def test_check_reports_a_command_whose_text_differs_with_real_dicts() -> None:
     assert "real dicts: the final value of saved" in report_of(Prices, examples=[Prices.save()])

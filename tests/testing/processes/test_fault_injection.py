@@ -361,6 +361,7 @@ def test_fault_injection_requires_instrumented_cluster(tmp_path: Path) -> None:
             call()
 
 
+@pytest.mark.slow
 async def test_cluster_without_source_addresses_runs_but_refuses_partitions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

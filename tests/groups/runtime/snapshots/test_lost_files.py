@@ -137,6 +137,7 @@ async def test_unreadable_snapshot_is_reported_and_replaced_from_peer(
     assert f"the snapshot at index {index} is unusable: 503" in caplog.text
 
 
+@pytest.mark.slow
 async def test_running_member_replaces_unreadable_snapshot_only_once(members: Members) -> None:
     member = await members.add()
     store = RefusesReads(member)

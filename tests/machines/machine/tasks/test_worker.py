@@ -150,6 +150,7 @@ RULES: Final[dict[Scenario, Change]] = {
 }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("scenario", RULES)
 async def test_rule_holds(scenario: Scenario, world: World, nodes: Nodes) -> None:
     await scenario(world, nodes)
@@ -165,6 +166,7 @@ async def test_rule_fails_with_planted_bug(
         await scenario(world, nodes)
 
 
+@pytest.mark.slow
 async def test_attempts_and_delays_survive_restarts(nodes: Nodes) -> None:
     (node,) = await nodes.form(Office())
     SCRIPT.bodies["a"] = refuse

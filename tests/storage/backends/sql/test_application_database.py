@@ -69,6 +69,7 @@ def append_one(url: str, data_dir: Path | None = None) -> int:
         return log.last_id.index
 
 
+@pytest.mark.slow_variants
 async def test_group_on_engine_reconnects_and_continues_by_url(
     fresh: ServerUnderTest, engine: sa.Engine, tmp_path: Path
 ) -> None:

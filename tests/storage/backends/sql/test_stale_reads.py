@@ -88,6 +88,7 @@ def append(url: str) -> int:
         return log.last_id.index
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("has_tables", [True, False])
 def test_store_behind_a_splitter_has_the_log_and_settings_of_the_primary(
     fresh: ServerUnderTest, splitter: Splitter, has_tables: bool
@@ -101,6 +102,7 @@ def test_store_behind_a_splitter_has_the_log_and_settings_of_the_primary(
         assert Capability.KILL_SAFE in store.describe().capabilities
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("copied", ["true", "false"], ids=["older log", "tables being created"])
 def test_open_is_refused_and_keeps_the_log_if_no_read_reaches_the_primary(
     fresh: ServerUnderTest, splitter: Splitter, copied: str
@@ -118,6 +120,7 @@ def test_open_is_refused_and_keeps_the_log_if_no_read_reaches_the_primary(
     assert append(fresh.base) == 3
 
 
+@pytest.mark.slow_variants
 def test_every_read_of_an_open_store_is_current_or_fails(
     fresh: ServerUnderTest, splitter: Splitter
 ) -> None:
@@ -137,6 +140,7 @@ def test_every_read_of_an_open_store_is_current_or_fails(
                 read(engine)
 
 
+@pytest.mark.slow_variants
 def test_check_notices_a_takeover_that_the_copy_lacks(
     fresh: ServerUnderTest, splitter: Splitter
 ) -> None:
@@ -148,6 +152,7 @@ def test_check_notices_a_takeover_that_the_copy_lacks(
             as_engine_store(store).check()
 
 
+@pytest.mark.slow_variants
 def test_open_refuses_a_newer_schema_that_the_copy_lacks(
     fresh: ServerUnderTest, splitter: Splitter
 ) -> None:
