@@ -2,7 +2,7 @@
 
 The package has three rings, and with two exceptions the first imports nothing from the others:
 
-* **The core** replicates a `StateMachine`: `network`, `groups`, `consensus`, `storage`, `machines.protocol`,
+* **The core** replicates a `StateMachine`: `network`, `groups`, `consensus`, `storage`, `state_machine.protocol`,
   `transport`, `discovery` and `tickets`.
 * **The tools** use, operate and test a group: `client`, `admin`, `cli` and `testing`.
 * **Built on the core** are `Machine` (`machines.machine`, `state`), `KeyValue` (`machines.key_value`,
@@ -43,6 +43,7 @@ from mosaik.errors import (
 if TYPE_CHECKING:
     from mosaik.client import Client
     from mosaik.client.operator import Operator
+    from mosaik.encoding.records import Retired, Since
     from mosaik.groups import (
         ConsensusConfig,
         Consistency,
@@ -52,12 +53,11 @@ if TYPE_CHECKING:
         SnapshotPolicy,
     )
     from mosaik.machines import IndexOf, Local, Machine, Table, TaskRun, command, query, task
-    from mosaik.machines.values.unknown import Unknown
     from mosaik.network import Network
-    from mosaik.primitives.encoding.records import Retired, Since
     from mosaik.primitives.encryption import EncryptionKey
     from mosaik.primitives.ids import Digest, PeerId
     from mosaik.primitives.position import Applied, Cursor, Index, IndexRange, Term
+    from mosaik.state_machine.values.unknown import Unknown
 
 __all__ = [
     "Applied",
@@ -134,11 +134,11 @@ _HOMES = {
     "Network": "mosaik.network",
     "Operator": "mosaik.client.operator",
     "PeerId": _DIGEST,
-    "Retired": "mosaik.primitives.encoding.records",
-    "Since": "mosaik.primitives.encoding.records",
+    "Retired": "mosaik.encoding.records",
+    "Since": "mosaik.encoding.records",
     "SnapshotPolicy": _GROUPS,
     "Term": _CURSOR,
-    "Unknown": "mosaik.machines.values.unknown",
+    "Unknown": "mosaik.state_machine.values.unknown",
     "command": _MACHINES,
     "query": _MACHINES,
     "task": _MACHINES,

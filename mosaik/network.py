@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from mosaik.groups import Group, Groups
     from mosaik.groups.key_uses import KeyUses
     from mosaik.groups.status.roster import Roster
-    from mosaik.machines.protocol.state_machine import StateMachine
     from mosaik.monitoring import Monitor
     from mosaik.monitoring.app import MonitoringApp
+    from mosaik.state_machine.protocol.state_machine import StateMachine
     from mosaik.streams import Streams, StreamStats
     from mosaik.tickets.validator import TicketValidator
 
@@ -291,7 +291,7 @@ class Network:
             NetworkError: The node is not running.
         """
         from mosaik.groups import GroupKey
-        from mosaik.machines.protocol.factory import create_machine
+        from mosaik.state_machine.protocol.factory import create_machine
 
         section = self.config.for_group(group).group
         if section.key_file is None:

@@ -24,7 +24,7 @@ import msgspec
 
 from tests.admin.million import around
 from tests.docs.follow import follow
-from tests.machines.values.generative import check_example
+from tests.state_machine.values.generative import check_example
 from tests.testing.storage.soak import (
     BACKENDS,
     CORRUPTION_ROUNDS,

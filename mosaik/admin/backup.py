@@ -12,11 +12,11 @@ from mosaik.admin.copy import require_finished, warn_if_fenced
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.groups.runtime.old_data import is_old_log
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.ids import short
 from mosaik.storage.backup.file import backup_path, write_backup
 from mosaik.storage.backup.format import (
     BackupHeader,

@@ -9,8 +9,9 @@ from msgspec.structs import replace
 from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.admin.restore import warn_if_unencrypted
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.primitives.ids import FAMILY_SIZE, short
+from mosaik.primitives.ids import FAMILY_SIZE
 from mosaik.storage.backup.format import BackupContents, check_backup
 
 

@@ -33,11 +33,11 @@ from mosaik.admin.progress import (
     warn,
 )
 from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry, StorageError, StorageFull, StorageMismatch
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import HardState, SnapshotRef, WriteBatch
-from mosaik.primitives.ids import short
 from mosaik.storage.backup.format import LogHeader, read_header, verify_run
 from mosaik.storage.contract import Capability, LogIdentity
 from mosaik.storage.offline import open_offline, require_file_owner

@@ -6,9 +6,9 @@ from pathlib import Path
 import msgspec
 
 from mosaik.admin.node_store import node_store_url
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.hard_state import LogId, SnapshotRef
-from mosaik.primitives.ids import short
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import InspectedLog, inspect_log, survey_logs

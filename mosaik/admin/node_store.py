@@ -4,8 +4,8 @@ from pathlib import Path
 
 import msgspec
 
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.primitives.ids import short
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.registry import normal_url
 from mosaik.storage.server_url import SERVERS

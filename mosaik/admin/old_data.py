@@ -9,11 +9,11 @@ from contextlib import closing
 from itertools import dropwhile, islice
 from pathlib import Path
 
+from mosaik.encoding.digest import short
 from mosaik.groups.runtime.old_data import is_old_log, may_be_old, old_data_error
 from mosaik.groups.runtime.snapshots.contents import END_OF_SESSIONS
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.primitives.hard_state import HardState, SnapshotRef
-from mosaik.primitives.ids import short
 from mosaik.storage.backup.format import LogHeader, read_snapshot_chunks
 
 

@@ -17,17 +17,17 @@ from mosaik.admin.inspect import select_groups
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.digest import short
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.machines.protocol.state_machine import StateMachine
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.ids import short
 from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, machine_record_of
-from mosaik.primitives.schema_change import describe_refusals
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
+from mosaik.schema.change import describe_refusals
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
 from mosaik.storage.offline import open_offline

@@ -16,9 +16,9 @@ from mosaik.admin.inspect import StoredLogReport, StoreReport, inspect_store, se
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import warn
 from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, CorruptEntry
 from mosaik.primitives.encryption import Keys
-from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location
 from mosaik.storage.offline import open_offline

@@ -57,11 +57,12 @@ from mosaik.admin.progress import (
 )
 from mosaik.admin.rewind import Rewind
 from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, UnexpectedStore
 from mosaik.primitives.encryption import keys_in_use, using_keys
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
-from mosaik.primitives.ids import FAMILY_SIZE, Digest, short
+from mosaik.primitives.ids import FAMILY_SIZE, Digest
 from mosaik.primitives.membership import (
     Configuration,
     GroupSettings,

@@ -20,11 +20,11 @@ from mosaik._system.paths import from_url_path
 from mosaik._util.threads import LastingExecutor
 from mosaik.admin.old_data import expected_mark
 from mosaik.admin.progress import warn
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
 from mosaik.groups.runtime.old_data import is_old_log, is_old_snapshot, old_data_error
 from mosaik.primitives.encryption import Keys, keys_in_use
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
-from mosaik.primitives.ids import short
 from mosaik.storage.backup.format import SNAPSHOT_ERRORS, LogHeader, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import require_file_owner

@@ -9,9 +9,9 @@ import msgspec
 from mosaik.admin.node_store import node_store_url
 from mosaik.admin.progress import ProgressTracker, index_reporter, no_progress
 from mosaik.admin.snapshots import SnapshotFiles
+from mosaik.encoding.digest import short
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.entry import Entry
-from mosaik.primitives.ids import short
 from mosaik.storage.offline import open_offline
 from mosaik.storage.store.maintenance import inspect_log, scan_inspected_log, survey_logs
 from mosaik.storage.store.pool import Store

@@ -15,11 +15,11 @@ from mosaik.config import DEFAULT_GROUP
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
 from mosaik.groups.results import Consistency, QueryResultAt
-from mosaik.machines.protocol.calls import Returning
-from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import Ticket
+from mosaik.state_machine.protocol.calls import Returning
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.tickets.validator import TicketValidator
 from mosaik.transport.contract import Transport
 

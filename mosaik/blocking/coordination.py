@@ -20,7 +20,7 @@ from mosaik.blocking.loop import current
 from mosaik.coordination.target import MEMBER_TIMEOUT
 from mosaik.coordination.watching import DEFAULT_TIMEOUT
 from mosaik.errors import LeaseLost
-from mosaik.machines.protocol.events import Event
+from mosaik.state_machine.protocol.events import Event
 
 A = TypeVar("A")
 L = TypeVar("L", bound=aio.Lease)

@@ -11,9 +11,9 @@ from mosaik.groups import when as aio_when
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.results import Consistency, QueryResultAt
 from mosaik.groups.runtime.requests.owner import EXECUTE_TIMEOUTS
-from mosaik.machines.protocol.calls import Returning
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index
+from mosaik.state_machine.protocol.calls import Returning
 
 C = TypeVar("C")
 Q = TypeVar("Q")

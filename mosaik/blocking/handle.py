@@ -29,8 +29,8 @@ from mosaik.blocking.limits import Failure, Limit, wait_failure, write_failure
 from mosaik.blocking.loop import current
 from mosaik.errors import ConfigError
 from mosaik.groups.results import AppliedRange
-from mosaik.machines.protocol.calls import Returning
 from mosaik.primitives.position import Applied
+from mosaik.state_machine.protocol.calls import Returning
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)

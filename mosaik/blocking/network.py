@@ -26,8 +26,8 @@ from mosaik.blocking.streams import Streams
 from mosaik.config import DEFAULT_GROUP, Config
 from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey, SnapshotPolicy, builder, manager
-from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest, PeerId
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SQLAlchemyEngine
 from mosaik.storage.store.pool import Store

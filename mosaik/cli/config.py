@@ -10,7 +10,7 @@ from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import StateMachine
-from mosaik.machines.protocol.factory import create_machine
+from mosaik.state_machine.protocol.factory import create_machine
 
 #: Read if neither ``--config`` nor the environment names a file.
 DEFAULT_FILE: Final = "mosaik.toml"

@@ -30,8 +30,8 @@ from mosaik.cli.output import (
     print_lines,
     progress_bar,
 )
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.primitives.ids import short
 from mosaik.storage.url import StorageURL
 
 _NO_LOSS: Final = (

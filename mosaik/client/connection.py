@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from mosaik.client.schemas import Differences, compare_with_member
+from mosaik.encoding.codec import Codec
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -45,11 +46,10 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey
-from mosaik.machines.protocol.state_machine import StateMachine
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry
 from mosaik.primitives.ticket import Ticket
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.transport.contract import CloseReason, Link, Transport
 
 if TYPE_CHECKING:

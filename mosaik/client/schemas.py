@@ -5,13 +5,13 @@ from typing import Any, NamedTuple
 
 from mosaik.errors import GroupMismatch
 from mosaik.groups.clients.wire import Welcome
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
-from mosaik.machines.values.unknown import literals_digest
-from mosaik.primitives.calls.adapter import Adapter, Calls
-from mosaik.primitives.calls.compare import compare_calls
-from mosaik.primitives.calls.defaults import added_paths, call_defaults
 from mosaik.primitives.machine_record import describe_difference
-from mosaik.primitives.schema_change import describe_refusals
+from mosaik.schema.calls.adapter import Adapter, Calls
+from mosaik.schema.calls.compare import compare_calls
+from mosaik.schema.calls.defaults import added_paths, call_defaults
+from mosaik.schema.change import describe_refusals
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+from mosaik.state_machine.values.unknown import literals_digest
 
 
 class Differences(NamedTuple):

@@ -15,10 +15,10 @@ from mosaik.config import Config
 from mosaik.errors import ConfigError
 from mosaik.groups.credential import Credential
 from mosaik.groups.key import GroupKey, read_key_or_credential
-from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.transport.address import HostPort
 from mosaik.transport.contract import Transport
 from mosaik.transport.identity import read_key_file

@@ -27,7 +27,7 @@ from mosaik.machines.key_value import (
     key_from_bytes,
     key_to_bytes,
 )
-from mosaik.machines.protocol.events import Event
+from mosaik.state_machine.protocol.events import Event
 
 __all__ = [
     "KV",

@@ -25,7 +25,7 @@ from mosaik.coordination.target import (
     require_cluster,
 )
 from mosaik.errors import MosaikError, QueryOffline
-from mosaik.machines.protocol.events import MAX_WAIT, EventPage, EventRequest, StoredEvent
+from mosaik.state_machine.protocol.events import MAX_WAIT, EventPage, EventRequest, StoredEvent
 
 
 class EventBuffer:

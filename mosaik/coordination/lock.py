@@ -30,7 +30,7 @@ from mosaik.errors import (
 from mosaik.machines.key_value import Acquire, Claim, GetClaim, GetLock, LockState
 from mosaik.machines.key_value.leases import grant_key
 from mosaik.machines.key_value.requests import Withdraw
-from mosaik.machines.protocol.events import MAX_WAIT, EventRequest
+from mosaik.state_machine.protocol.events import MAX_WAIT, EventRequest
 
 
 def _owner(target: Target) -> str:

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeGuard, TypeVar, cast
 
+from mosaik.encoding.digest import short
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, QueryOffline
-from mosaik.machines.protocol.calls import Command, Query
-from mosaik.machines.protocol.events import EventPage, EventRequest, Follower
-from mosaik.primitives.ids import short
 from mosaik.primitives.position import Applied
+from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
 
 R = TypeVar("R")
 

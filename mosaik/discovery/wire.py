@@ -8,9 +8,10 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
-from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import (
     MAX_ENTRY_SIZE,
     SIGNATURE_SIZE,

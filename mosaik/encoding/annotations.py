@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mosaik.primitives.encoding.records import (
+from mosaik.encoding.records import (
     RecordField,
     fields_of,
     is_model,

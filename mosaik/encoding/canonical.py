@@ -13,8 +13,8 @@ from typing import Any, Final, get_origin
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import DICTS, is_attrs_class, is_model
-from mosaik.primitives.encoding.type_info import type_info, walk
+from mosaik.encoding.records import DICTS, is_attrs_class, is_model
+from mosaik.encoding.type_info import type_info, walk
 
 #: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))

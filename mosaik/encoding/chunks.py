@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec
 
 T = TypeVar("T")
 

@@ -19,21 +19,21 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 from msgspec import Raw, inspect
 
-from mosaik.errors import CodecError, FrameTooLarge
-from mosaik.primitives.encoding.annotations import check_since, class_in
-from mosaik.primitives.encoding.canonical import (
+from mosaik.encoding.annotations import check_since, class_in
+from mosaik.encoding.canonical import (
     container_header,
     encode_canonical,
     has_fixed_order,
     may_lack_fields,
     with_all_fields,
 )
-from mosaik.primitives.encoding.clocks import find_note, is_changed_by_msgspec
-from mosaik.primitives.encoding.conversion import Convert, from_wire, to_wire
-from mosaik.primitives.encoding.records import is_model, is_record
-from mosaik.primitives.encoding.registered import CONVERTERS
-from mosaik.primitives.encoding.round_trip import describe_loss, equal, hides_changes
-from mosaik.primitives.encoding.type_info import (
+from mosaik.encoding.clocks import find_note, is_changed_by_msgspec
+from mosaik.encoding.conversion import Convert, from_wire, to_wire
+from mosaik.encoding.digest import Digest
+from mosaik.encoding.records import is_model, is_record
+from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.round_trip import describe_loss, equal, hides_changes
+from mosaik.encoding.type_info import (
     Record,
     added_fields,
     cached_by_type,
@@ -46,14 +46,14 @@ from mosaik.primitives.encoding.type_info import (
     type_info,
     walk,
 )
-from mosaik.primitives.encoding.wire_type import (
+from mosaik.encoding.wire_type import (
     EXTRA_KEY,
     allows_extra,
     is_extended,
     union_member,
     wire_type,
 )
-from mosaik.primitives.ids import Digest
+from mosaik.errors import CodecError, FrameTooLarge
 
 T = TypeVar("T")
 
@@ -490,7 +490,7 @@ class Codec(Generic[T]):
     def validate(self, values: Iterable[T], encoded: Iterable[bytes]) -> None:
         """Check that each encoded value decodes to the value that it was made from.
 
-        msgspec's encoder ignores the declared type; see `mosaik.primitives.encoding.round_trip`.
+        msgspec's encoder ignores the declared type; see `mosaik.encoding.round_trip`.
         """
         decode, unknown = self._decode, self._unknown
         trust = self.trust_equality

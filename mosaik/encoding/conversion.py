@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-On the way out, a class that has a stand-in (see `mosaik.primitives.encoding.wire_type`) becomes a struct,
+On the way out, a class that has a stand-in (see `mosaik.encoding.wire_type`) becomes a struct,
 and a field with `Since` that has its default becomes ``UNSET``, which msgspec leaves out. On the way in,
 each stand-in becomes its class again. A missing field needs no conversion: it gets its default.
 Likewise, a scalar with a `TextForm` travels as its text, and a tuple in a `Sequence` in its box.
@@ -25,7 +25,7 @@ from msgspec import UNSET, inspect
 from msgspec.msgpack import Ext
 from msgspec.structs import asdict, astuple, force_setattr
 
-from mosaik.primitives.encoding.records import (
+from mosaik.encoding.records import (
     DICTS,
     FROZEN_DICTS,
     build_model,
@@ -37,8 +37,8 @@ from mosaik.primitives.encoding.records import (
     is_object_class,
     is_record,
 )
-from mosaik.primitives.encoding.text_form import TextForm
-from mosaik.primitives.encoding.type_info import (
+from mosaik.encoding.text_form import TextForm
+from mosaik.encoding.type_info import (
     Record,
     added_fields,
     children_of,
@@ -51,7 +51,7 @@ from mosaik.primitives.encoding.type_info import (
     text_form_of,
     value_class,
 )
-from mosaik.primitives.encoding.wire_type import (
+from mosaik.encoding.wire_type import (
     EXTRA_FIELDS,
     EXTRA_KEY,
     UNSET_FIELDS,

@@ -1,7 +1,7 @@
 """Checks of the types that a state machine declares, made before a group is joined.
 
 msgspec accepts some annotations that it cannot decode, or that it decodes into another value.
-What only a value can reveal is checked by `mosaik.primitives.encoding.round_trip`.
+What only a value can reveal is checked by `mosaik.encoding.round_trip`.
 Each check raises a `CodecError` that names the path to the offending field and the remedy.
 """
 
@@ -12,14 +12,14 @@ from typing import Annotated, Any, Final, get_args, get_origin
 import msgspec
 from msgspec import inspect
 
+from mosaik.encoding.annotations import annotations_within, bare_type, class_in, is_union
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.digest import Digest
+from mosaik.encoding.records import is_record
+from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.type_info import cached_by_type, type_info
+from mosaik.encoding.wire_type import extended, is_extended, is_json_alias, wire_type
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.annotations import annotations_within, bare_type, class_in, is_union
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.records import is_record
-from mosaik.primitives.encoding.registered import CONVERTERS
-from mosaik.primitives.encoding.type_info import cached_by_type, type_info
-from mosaik.primitives.encoding.wire_type import extended, is_extended, is_json_alias, wire_type
-from mosaik.primitives.ids import Digest
 
 #: What `Any` decodes into. In a union with `Any`, every other type arrives as one of these.
 _PLAIN: Final = (Any, NoneType, bool, int, float, str, bytes, list, dict, msgspec.UnsetType)

@@ -11,9 +11,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.registered import CONVERTERS
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.registered import CONVERTERS
 
 _KINDS: Final[dict[type[inspect.Type], str]] = {
     inspect.AnyType: "any",

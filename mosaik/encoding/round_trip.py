@@ -19,11 +19,11 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import DICTS, is_object_class, post_init_of
-from mosaik.primitives.encoding.registered import CONVERTERS
-from mosaik.primitives.encoding.text_classes import is_text_class
-from mosaik.primitives.encoding.type_info import class_of, is_any, members_of
-from mosaik.primitives.encoding.wire_type import has_enum_values
+from mosaik.encoding.records import DICTS, is_object_class, post_init_of
+from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.text_classes import is_text_class
+from mosaik.encoding.type_info import class_of, is_any, members_of
+from mosaik.encoding.wire_type import has_enum_values
 
 _ANY: Final = inspect.AnyType()
 _ARRAYS: Final = (list, tuple, set, frozenset)

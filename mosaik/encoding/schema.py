@@ -12,17 +12,17 @@ from typing import Any, Final
 
 from msgspec import UNSET, inspect
 
-from mosaik.primitives.encoding.annotations import (
+from mosaik.encoding.annotations import (
     added_constants,
     annotations_within,
     class_in,
     is_union,
     union_members,
 )
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.labels import constants_of, encoded_default, label_of
-from mosaik.primitives.encoding.records import DICTS, fields_of, is_default, is_model, since_of
-from mosaik.primitives.encoding.type_info import (
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.labels import constants_of, encoded_default, label_of
+from mosaik.encoding.records import DICTS, fields_of, is_default, is_model, since_of
+from mosaik.encoding.type_info import (
     Record,
     added_fields,
     cached_by_type,
@@ -37,7 +37,7 @@ from mosaik.primitives.encoding.type_info import (
     value_class,
     walk,
 )
-from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
+from mosaik.encoding.wire_type import UNSET_FIELDS
 
 #: The path of the described type itself.
 _ROOT: Final = "(root)"

@@ -10,7 +10,7 @@ from functools import lru_cache
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, Final
 
-from mosaik.primitives.encoding.registered import CONVERTERS
+from mosaik.encoding.registered import CONVERTERS
 
 #: Marks a secret wherever it is encoded, so that a tool can mask it without the application's classes.
 SECRET: Final = "@secret"  # noqa: S105 - no password

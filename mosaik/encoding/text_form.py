@@ -25,15 +25,15 @@ from uuid import UUID
 import msgspec
 from msgspec.msgpack import Ext
 
-from mosaik.primitives.encoding.annotations import bare_type, class_in
-from mosaik.primitives.encoding.clocks import (
+from mosaik.encoding.annotations import bare_type, class_in
+from mosaik.encoding.clocks import (
     is_changed_by_msgspec,
     parse_clock,
     without_note,
     write_clock,
 )
-from mosaik.primitives.encoding.records import since_of
-from mosaik.primitives.encoding.text_classes import (
+from mosaik.encoding.records import since_of
+from mosaik.encoding.text_classes import (
     MASK,
     SECRET,
     from_text,

@@ -11,10 +11,10 @@ from typing import Any, Final, TypeVar, get_origin
 
 from msgspec import inspect
 
-from mosaik.primitives.encoding.records import fields_of, is_frozen
-from mosaik.primitives.encoding.text_form import TextForm
-from mosaik.primitives.encoding.wire_type import JSON_VALUE, TEXT_FORM, original_of, wire_type
-from mosaik.primitives.ids import Digest
+from mosaik.encoding.digest import Digest
+from mosaik.encoding.records import fields_of, is_frozen
+from mosaik.encoding.text_form import TextForm
+from mosaik.encoding.wire_type import JSON_VALUE, TEXT_FORM, original_of, wire_type
 
 T = TypeVar("T")
 

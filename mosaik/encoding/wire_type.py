@@ -5,7 +5,7 @@ Theory of operation
 msgspec supports neither Pydantic models nor unions of several dataclasses. Each such class gets a
 *stand-in*: a generated struct with the same fields, which has a tag if the class is one of several in a
 union. A record that contains such a class gets a stand-in too. The *wire type* is the declared type with
-the stand-ins in place, and `mosaik.primitives.encoding.conversion` converts values between the two. Any
+the stand-ins in place, and `mosaik.encoding.conversion` converts values between the two. Any
 part that msgspec supports stays as it is, and so keeps its bytes and its speed.
 
 A model is sent as the values of its fields, under their Python names. Its validators and default factories
@@ -40,7 +40,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec.msgpack import Ext
 
-from mosaik.primitives.encoding.annotations import (
+from mosaik.encoding.annotations import (
     annotations_within,
     bare_type,
     bound_fields,
@@ -49,15 +49,15 @@ from mosaik.primitives.encoding.annotations import (
     unaliased,
     union_members,
 )
-from mosaik.primitives.encoding.records import (
+from mosaik.encoding.records import (
     RecordField,
     is_attrs_class,
     is_model,
     is_object_class,
     is_record,
 )
-from mosaik.primitives.encoding.text_classes import text_classes_of
-from mosaik.primitives.encoding.text_form import TextForm, is_textual
+from mosaik.encoding.text_classes import text_classes_of
+from mosaik.encoding.text_form import TextForm, is_textual
 
 T = TypeVar("T")
 

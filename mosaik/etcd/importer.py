@@ -29,8 +29,8 @@ from mosaik.machines.key_value.limits import (
 )
 from mosaik.machines.key_value.requests import BeginImport, ContinueImport, FinishImport, ReadImport
 from mosaik.machines.key_value.store import size_of
-from mosaik.machines.protocol.events import MAX_PAGE_BYTES, Item
-from mosaik.machines.protocol.keys import key_to_bytes
+from mosaik.state_machine.protocol.events import MAX_PAGE_BYTES, Item
+from mosaik.state_machine.protocol.keys import key_to_bytes
 
 #: Every member starts all leases in one step, which must stay well below an election timeout.
 MAX_LEASES: Final = 100_000

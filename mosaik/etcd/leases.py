@@ -32,7 +32,7 @@ from mosaik.machines.key_value import (
     Revoke,
     Transaction,
 )
-from mosaik.machines.protocol.keys import key_from_bytes, key_to_bytes, prefix_range
+from mosaik.state_machine.protocol.keys import key_from_bytes, key_to_bytes, prefix_range
 
 #: The range of a lease's time to live in seconds, as in etcd.
 _MIN_TTL: Final = 2

@@ -20,16 +20,16 @@ from copy import copy
 from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, Protocol, Self, TypeVar
 
+from mosaik.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.machines.noop import NoOp
-from mosaik.machines.protocol.state_machine import StateMachine
-from mosaik.machines.values.classes import require_storable
-from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
+from mosaik.state_machine.noop import NoOp
+from mosaik.state_machine.protocol.state_machine import StateMachine
+from mosaik.state_machine.values.classes import require_storable
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SQLAlchemyEngine
 from mosaik.storage.store.pool import Store

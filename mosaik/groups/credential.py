@@ -23,9 +23,9 @@ from msgspec import Meta
 
 from mosaik._util.secret_file import read_secret_file, write_new_file
 from mosaik._util.validation import NAME_CHARACTERS
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, ConfigError
 from mosaik.primitives.access import Caller, Role
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import verify
 from mosaik.primitives.session_header import MAX_NAME

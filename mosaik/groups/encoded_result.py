@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from mosaik.groups.results import result_unavailable
-from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 
 
 class EncodedResult(msgspec.Struct, frozen=True, gc=False):

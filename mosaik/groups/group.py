@@ -37,10 +37,10 @@ from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.tracing import trace_call
 from mosaik.groups.when import When
-from mosaik.machines.protocol.calls import Returning
-from mosaik.machines.protocol.events import EventPage, EventRequest, Follower
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Applied, Cursor, Index, IndexRange
+from mosaik.state_machine.protocol.calls import Returning
+from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
 from mosaik.storage.backup.file import write_backup
 
 C = TypeVar("C")

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from mosaik._util.secret_file import read_secret_file, write_new_file
 from mosaik._util.validation import Seconds, seconds
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.credential import (
     CREDENTIAL_MARK,
@@ -23,7 +24,7 @@ from mosaik.groups.credential import (
     claims_codec,
 )
 from mosaik.primitives.access import ROLES, Role
-from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import SecretKey
 
 _FINGERPRINT: Final = b"mosaik group key fingerprint 1"

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from msgspec import NODEFAULT
 
+from mosaik.encoding.records import fields_of, is_record
 from mosaik.errors import IdempotencyConflict
-from mosaik.machines.values.copying import copy_value
-from mosaik.primitives.encoding.records import fields_of, is_record
+from mosaik.state_machine.values.copying import copy_value
 
 #: The message of mosaik 0.10 starts like this too.
 _CONDITION: Final = "not applied: the idempotency key was used for a different command"

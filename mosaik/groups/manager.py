@@ -33,9 +33,9 @@ from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.spreading import LeaderSpreader
 from mosaik.groups.status.roster import Roster
-from mosaik.machines.protocol.isolation import warn_of_ignored_context
-from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.isolation import warn_of_ignored_context
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.backup.file import write_backup
 from mosaik.tickets.validator import TicketValidator, has_same_keys
 from mosaik.transport.contract import CloseReason

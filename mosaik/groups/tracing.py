@@ -19,13 +19,13 @@ from typing import Annotated, Any, Final
 from msgspec import Meta
 
 from mosaik._util.spans import MAX_CONTEXT, Span, is_valid_context
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, Rejected
 from mosaik.groups.results import Pending
-from mosaik.machines.protocol.calls import name_of
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.position import Applied
 from mosaik.primitives.session_header import unwrap
+from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 #: The most contexts in a table, which then holds about 12 MiB at most.
 MAX_CONTEXTS: Final = 16 * 1024

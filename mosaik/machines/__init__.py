@@ -1,9 +1,9 @@
 """State machines: the protocol, `Machine`, and the built-in machines.
 
-* `protocol/` has `StateMachine`, which is all that a group needs. `values/` copies and encodes its results.
+* `StateMachine` is all that a group needs. It and `NoOp` are defined in `mosaik.state_machine`.
 * `machine/` has `Machine`: a plain class whose commands run on the leader alone. The log holds their
   *effects*, which is what they changed. It is built on the protocol.
-* `counter`, `map`, `noop` and `key_value/` are the built-in machines. Each is an ordinary `StateMachine`.
+* `counter`, `map` and `key_value/` are the built-in machines. Each is an ordinary `StateMachine`.
 
 `Machine` and `KeyValue` are imported on first use, so that a group without them does not load them.
 """
@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any
 from mosaik._util.lazy import import_lazily
 from mosaik.machines.counter import Counter
 from mosaik.machines.map import Map, string_map
-from mosaik.machines.noop import NoOp
-from mosaik.machines.protocol.calls import Command, Query
-from mosaik.machines.protocol.context import ApplyContext, MachineContext
-from mosaik.machines.protocol.events import Event
-from mosaik.machines.protocol.state_machine import Hasher, StateMachine
-from mosaik.machines.values.registration import register_type
-from mosaik.machines.values.table import Table
 from mosaik.primitives.hard_state import LogId
+from mosaik.state_machine.noop import NoOp
+from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.context import ApplyContext, MachineContext
+from mosaik.state_machine.protocol.events import Event
+from mosaik.state_machine.protocol.state_machine import Hasher, StateMachine
+from mosaik.state_machine.values.registration import register_type
+from mosaik.state_machine.values.table import Table
 
 if TYPE_CHECKING:
     from mosaik.machines.key_value import KeyValue

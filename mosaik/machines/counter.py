@@ -6,15 +6,15 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from blake3 import blake3
 
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
-from mosaik.machines.protocol.state_machine import (
+from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.state_machine import (
     ApplyContext,
     Hasher,
     StateMachine,
     has_complete_snapshots,
 )
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
-from mosaik.primitives.ids import Digest
 
 _SIGNATURE: Final = Digest("mosaik.machines.Counter")
 _value_codec: Final[Codec[int]] = PlainCodec(int)

@@ -10,23 +10,23 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar, overload
 import msgspec
 from blake3 import blake3
 
+from mosaik.encoding.canonical import may_hold_set
+from mosaik.encoding.chunks import decode_records, encode_records, require_end
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.declared_types import require_round_trip
+from mosaik.encoding.schema import describe_shape
+from mosaik.encoding.type_info import find_unhashable
 from mosaik.errors import CodecError, ConfigError, Rejected
-from mosaik.machines.protocol.calls import Command, Query
-from mosaik.machines.protocol.state_machine import (
+from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.state_machine import (
     ApplyContext,
     Hasher,
     Internals,
     StateMachine,
     has_complete_snapshots,
 )
-from mosaik.machines.values.segmented_dict import SegmentedDict
-from mosaik.primitives.encoding.canonical import may_hold_set
-from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
-from mosaik.primitives.encoding.declared_types import require_round_trip
-from mosaik.primitives.encoding.schema import describe_shape
-from mosaik.primitives.encoding.type_info import find_unhashable
-from mosaik.primitives.ids import Digest
+from mosaik.state_machine.values.segmented_dict import SegmentedDict
 
 K = TypeVar("K")
 V = TypeVar("V")

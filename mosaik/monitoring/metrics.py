@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import Final
 
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.groups.status import GroupReport, Histogram, MemberReport
 from mosaik.groups.status.problems import CATALOG
 from mosaik.monitoring.monitor import Monitor, NodeStatus
-from mosaik.primitives.ids import short
 from mosaik.streams import StreamStats
 
 try:

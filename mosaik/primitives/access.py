@@ -6,8 +6,8 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import PermissionDenied
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 
 #: Each role includes those before it.
 Role = Literal["read", "write", "operator"]

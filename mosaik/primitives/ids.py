@@ -4,90 +4,17 @@ An identifier is either a BLAKE3 hash or 32 raw bytes. A string of exactly 64 he
 parsed, so a printed id can be typed back in. Any other input is hashed.
 """
 
-import os
-from collections.abc import Callable
-from typing import Final, Self
+from typing import Final
 
-from blake3 import blake3
+from mosaik.encoding.digest import Digest
 
 __all__ = ["Digest", "PeerId"]
 
-DIGEST_SIZE: Final = 32
 #: The bytes at the end of a group id that are its family; see `GroupConfig`.
 FAMILY_SIZE: Final = 8
-
-
-class Digest(bytes):
-    """A 32-byte identifier.
-
-    It is a subclass of `bytes`, and hashes, sorts and compares like one.
-
-    Args:
-        value: 64 hexadecimal digits, which are parsed, or any other text or bytes, which are
-            hashed.
-    """
-
-    __slots__ = ()
-
-    def __new__(cls, value: str | bytes = bytes(DIGEST_SIZE)) -> Self:
-        raw = value.encode() if isinstance(value, str) else bytes(value)
-        if len(raw) == 2 * DIGEST_SIZE:
-            try:
-                return cls.from_bytes(bytes.fromhex(raw.decode("ascii")))
-            except ValueError:
-                pass
-        return cls.hash(raw)
-
-    @classmethod
-    def from_bytes(cls, raw: bytes) -> Self:
-        """Wrap 32 raw bytes without hashing them.
-
-        Raises:
-            ValueError: `raw` is not 32 bytes long.
-        """
-        if len(raw) != DIGEST_SIZE:
-            raise ValueError(f"an identifier has {DIGEST_SIZE} bytes, not {len(raw)}")
-        return bytes.__new__(cls, raw)
-
-    @classmethod
-    def hash(cls, *parts: bytes) -> Self:
-        """Return the BLAKE3 hash of the concatenated parts."""
-        hasher = blake3()
-        for part in parts:
-            hasher.update(part)
-        return bytes.__new__(cls, hasher.digest())
-
-    @classmethod
-    def random(cls) -> Self:
-        """Return 32 random bytes from the operating system."""
-        return bytes.__new__(cls, os.urandom(DIGEST_SIZE))
-
-    def derive(self, other: str | bytes) -> Self:
-        """Return the identifier of `other` within this one: `BLAKE3(self ‖ other)`."""
-        return type(self).hash(self, other.encode() if isinstance(other, str) else other)
-
-    @property
-    def short(self) -> str:
-        """The first five bytes in hexadecimal, as shown in logs and tables."""
-        return short(self)
-
-    def __reduce__(self) -> tuple[Callable[[bytes], Self], tuple[bytes]]:
-        # By default pickle and copy call the constructor, which would hash the bytes again.
-        return type(self).from_bytes, (bytes(self),)
-
-    def __str__(self) -> str:
-        return self.hex()
-
-    def __repr__(self) -> str:
-        return f"{type(self).__name__}({self.hex()})"
 
 
 class PeerId(Digest):
     """A node's id, which is its Ed25519 public key."""
 
     __slots__ = ()
-
-
-def short(identifier: bytes) -> str:
-    """Return the first five bytes of an identifier in hexadecimal, for logs and tables."""
-    return identifier[:5].hex()

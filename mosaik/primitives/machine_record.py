@@ -10,8 +10,8 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.entry import HEADER_SIZE, Entry, EntryKind
 from mosaik.primitives.ids import Digest
 

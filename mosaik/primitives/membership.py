@@ -13,7 +13,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest
 
 

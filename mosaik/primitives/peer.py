@@ -17,9 +17,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from msgspec import Meta
 
 from mosaik._util.validation import MAX_NAME, NAME_CHARACTERS
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, ConfigError
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
-from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.ticket import MAX_TICKET_SIZE, Ticket
 
 __all__ = ["PeerEntry", "PeerVersion", "SecretKey", "SignedPeerEntry"]

@@ -4,8 +4,6 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-from mosaik.primitives.calls.names import TASK_PREFIX, describe_call
-from mosaik.primitives.calls.tree import Pairs, tree_of
 from mosaik.primitives.machine_record import (
     ATTRIBUTE_DEFAULT,
     ENUM_NUMBER,
@@ -15,6 +13,8 @@ from mosaik.primitives.machine_record import (
     MachineRecord,
     revision_of,
 )
+from mosaik.schema.calls.names import TASK_PREFIX, describe_call
+from mosaik.schema.calls.tree import Pairs, tree_of
 
 _MAX_LISTED: Final = 20
 

@@ -10,22 +10,22 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mosaik.encoding.text_classes import MASK, SECRET
+from mosaik.encoding.text_form import for_display
 from mosaik.machines.machine.cells import is_same_cell
 from mosaik.machines.machine.declarations.schedule import FireTimer, find_timer
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DELETE, MOVE, PUT, Rows
 from mosaik.machines.machine.tasks.commands import FinishRun
-from mosaik.machines.protocol.calls import name_of
-from mosaik.primitives.calls.names import NAME_FIELD
-from mosaik.primitives.encoding.text_classes import MASK, SECRET
-from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import caller_of, split_effects, unwrap
+from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state.attributes import Attributes
 from mosaik.state.replay import Replay, effects_of
 from mosaik.state.text import key_matcher
 from mosaik.state.values import NoValue
+from mosaik.state_machine.protocol.calls import name_of
 
 
 class RowChange(msgspec.Struct, frozen=True):

@@ -11,10 +11,11 @@ from typing import Any, Final, TypeVar, cast
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import ProgressTracker, no_progress
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
 from mosaik.primitives.encryption import EncryptionKey, keys_in_use, using_keys
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.ids import Digest, short
+from mosaik.primitives.ids import Digest
 from mosaik.state.attributes import unknown_attribute
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of, no_rows_error

@@ -3,12 +3,12 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from mosaik.machines.protocol.state_machine import (
+from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.state_machine import (
     ApplyContext,
     StateMachine,
     has_complete_snapshots,
 )
-from mosaik.primitives.ids import Digest
 
 _SIGNATURE: Final = Digest("mosaik.machines.NoOp")
 

@@ -17,9 +17,9 @@ from typing import Any
 import msgspec
 
 from mosaik._util.validation import nearest
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use, using_keys
-from mosaik.primitives.ids import DIGEST_SIZE
 from mosaik.storage.adapter.plugin import (
     instance_url,
     open_instance,

@@ -23,10 +23,10 @@ from typing import Any, Final, Literal
 from mosaik._util.logging import RateLimitedLog
 from mosaik._util.pacing import Budget
 from mosaik.discovery.discovery import DiscoveryService
+from mosaik.encoding.schema import describe_shape
 from mosaik.errors import DialError, InvalidTicket, LinkClosed, MosaikError, StreamClosed
 from mosaik.groups.key_uses import KeyUse, KeyUses
 from mosaik.groups.results import Watch
-from mosaik.primitives.encoding.schema import describe_shape
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.peer import PeerEntry
 from mosaik.streams.settings import Settings

@@ -28,9 +28,9 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from mosaik._util.loops import require_loop
+from mosaik.encoding.canonical import container_header
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError, LinkClosed, MosaikError, ProtocolViolation
-from mosaik.primitives.encoding.canonical import container_header
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import MAX_STREAMS, PeerEntry, SignedPeerEntry
 from mosaik.streams import wire
 from mosaik.streams.endpoint import SLICE, Channel, Endpoint, StreamNode, close_reason

@@ -26,6 +26,7 @@ from types import GenericAlias
 from typing import Any, Final
 
 from mosaik._util.pacing import Backoff, jittered
+from mosaik.encoding.codec import Codec
 from mosaik.errors import (
     CodecError,
     DialCause,
@@ -34,7 +35,6 @@ from mosaik.errors import (
     MosaikError,
     ProtocolViolation,
 )
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import PeerEntry
 from mosaik.streams import wire

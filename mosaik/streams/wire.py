@@ -15,7 +15,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from mosaik.primitives.encoding.codec import PlainCodec
+from mosaik.encoding.codec import PlainCodec
 from mosaik.primitives.peer import MAX_ENTRY_SIZE
 
 PROTOCOL: Final = "mosaik/streams/2"

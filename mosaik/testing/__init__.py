@@ -14,6 +14,7 @@
 - `mosaik.testing.storage` is the conformance kit for storage backends.
 """
 
+from mosaik._system.ports import free_ports
 from mosaik.testing.checks.agreement import ReplicasDiffer, assert_replicas_agree
 from mosaik.testing.checks.durability import AcknowledgedCommandLost, assert_nothing_lost
 from mosaik.testing.checks.snapshots import SnapshotDiffers, assert_snapshot_equivalent
@@ -22,7 +23,6 @@ from mosaik.testing.machines.check import check_machine
 from mosaik.testing.machines.tasks import HarnessTask
 from mosaik.testing.memory_group import MemoryGroup
 from mosaik.testing.offline import StoredLog, read_log
-from mosaik.testing.ports import free_ports
 from mosaik.testing.processes.cluster import Cluster
 from mosaik.testing.processes.node import ClusterNode, NodeDisk
 from mosaik.testing.processes.process import (

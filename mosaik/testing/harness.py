@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import (
     ERROR_RESULTS,
     ConfigError,
@@ -22,12 +23,11 @@ from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.tasks.commands import FinishRun, StartTasks
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
-from mosaik.machines.protocol.calls import Returning, preview
-from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Applied, Cursor
+from mosaik.state_machine.protocol.calls import Returning, preview
+from mosaik.state_machine.protocol.isolation import Isolation
+from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.testing.checks.digest import digest_of, parts_of
 from mosaik.testing.checks.snapshots import SnapshotDiffers
 from mosaik.testing.machines.real_dicts import require_same_answer

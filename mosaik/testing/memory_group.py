@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from mosaik.config import Config
 from mosaik.groups import ConsensusConfig, Group, GroupKey
-from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.network import Network
+from mosaik.state_machine.protocol.state_machine import StateMachine
 
 if TYPE_CHECKING:
     from mosaik import blocking

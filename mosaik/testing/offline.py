@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.config import Config
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ConfigError, InvalidSnapshot
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encryption import read_keys, using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, SnapshotRef

@@ -10,8 +10,9 @@ from typing import Any
 import msgspec
 
 from mosaik._util.validation import Seconds, seconds
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError
-from mosaik.primitives.ids import DIGEST_SIZE, PeerId
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.expiration import MAX_DURATION, MAX_TIME, Expiration, to_timestamp
 from mosaik.tickets.jwt import JWT_CLASS, check_text

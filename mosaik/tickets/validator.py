@@ -12,8 +12,9 @@ from typing import Any, Final, Protocol, runtime_checkable
 
 from mosaik._system.shortage import is_shortage
 from mosaik._util.logging import RateLimitedLog
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, InvalidTicket
-from mosaik.primitives.ids import Digest, short
+from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry
 from mosaik.tickets.expiration import MAX_TIME, Expiration
 

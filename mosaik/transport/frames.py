@@ -11,8 +11,9 @@ import os
 import struct
 from typing import Final, NamedTuple
 
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, ProtocolViolation
-from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 
 HEADER: Final = struct.Struct(">IB")
 

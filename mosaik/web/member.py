@@ -9,8 +9,8 @@ from typing import Generic, TypeVar
 from mosaik.config import PATH_VARIABLE
 from mosaik.errors import ConfigError
 from mosaik.groups import Group
-from mosaik.machines.protocol.state_machine import StateMachine
 from mosaik.network import Network
+from mosaik.state_machine.protocol.state_machine import StateMachine
 
 C = TypeVar("C")
 Q = TypeVar("Q")

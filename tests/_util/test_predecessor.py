@@ -16,12 +16,12 @@ import pytest
 
 from mosaik import ConsensusConfig, GroupKey, Network, blocking
 from mosaik._system import file_lock
+from mosaik._system.ports import free_ports
 from mosaik._util.predecessor import PredecessorWait
 from mosaik.config import Config
 from mosaik.discovery.discovery import DiscoveryService
 from mosaik.errors import ConfigError, GroupTerminated, NetworkError, StorageLocked
 from mosaik.machines import Counter
-from mosaik.testing.ports import free_ports
 from mosaik.transport import Identity
 from tests.planting import edits
 from tests.platforms import needs_linux, needs_posix

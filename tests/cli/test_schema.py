@@ -23,9 +23,9 @@ import pytest
 from mosaik import ConsensusConfig, Group, Network
 from mosaik.cli import main
 from mosaik.cli.schema.file import MAX_FILE_BYTES
+from mosaik.encoding.codec import PlainCodec
 from mosaik.errors import GroupMismatch, GroupTerminated
 from mosaik.groups.clients import operations, operator_protocol
-from mosaik.primitives.encoding.codec import PlainCodec
 from tests.client.member import KEY
 
 FIRST = """

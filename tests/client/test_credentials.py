@@ -29,6 +29,7 @@ from mosaik._util.logging import RateLimitedLog
 from mosaik.admin.restore import restore_store
 from mosaik.client.connection import authenticate
 from mosaik.config import ClientsSection
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ConfigError, DialError, GroupError, InvalidTicket, Offline, WrongKey
 from mosaik.groups.clients import admission, operator_protocol, wire
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
@@ -40,7 +41,6 @@ from mosaik.machines.machine.declarations.schedule import CancelTimer, FireTimer
 from mosaik.machines.machine.tasks import commands as task_commands
 from mosaik.primitives import access
 from mosaik.primitives.access import Access, access_codec
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, stamp, wrap
 from mosaik.storage.backup.format import check_backup

@@ -14,7 +14,7 @@ from mosaik.client import dispatcher
 from mosaik.coordination import KV
 from mosaik.groups.runtime.machine import session_table
 from mosaik.machines import Counter, KeyValue, Map
-from mosaik.machines.protocol.events import EventRequest
+from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.testing.linearizability import History, assert_linearizable
 from tests.client.processes import AnyClient, ClientProcess, with_clients
 from tests.coordination.cluster import Cluster

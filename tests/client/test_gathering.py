@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from msgspec.msgpack import encode
 
+from mosaik.encoding.codec import Codec
 from mosaik.groups.clients.gathering import Gathering
 from mosaik.groups.clients.wire import Kind, Outcome, Request
 from mosaik.groups.results import Pending
@@ -14,7 +15,6 @@ from mosaik.groups.runtime.requests.reads import ReadQueue
 from mosaik.groups.runtime.requests.request import Outcomes
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value.requests import Delete, Expire, Put
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionId, stamp
 from mosaik.transport import CloseReason
 from tests.client.member import member

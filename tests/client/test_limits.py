@@ -16,6 +16,8 @@ from mosaik.client.connection import connect
 from mosaik.client.dispatcher import Dispatcher
 from mosaik.config import ClientsSection, Config
 from mosaik.coordination import KV
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.depth import MAX_NESTING
 from mosaik.errors import CodecError, ConfigError, DialError, LinkClosed, Offline, VersionNotInForce
 from mosaik.groups.clients import connection, lanes
 from mosaik.groups.clients.wire import (
@@ -30,11 +32,9 @@ from mosaik.groups.clients.wire import (
 )
 from mosaik.machines import Counter, KeyValue, Map, StateMachine
 from mosaik.machines.key_value import Put, Transaction
-from mosaik.machines.protocol.events import EventRequest
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.peer import SecretKey
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import CloseReason, Link, tls
 from tests.client.member import ALONE, KEY, Member, member
 from tests.waiting import until

@@ -16,7 +16,7 @@ from mosaik.groups.clients import connection
 from mosaik.groups.runtime.requests.request import Request
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Get, Put
-from mosaik.machines.protocol.events import EventRequest
+from mosaik.state_machine.protocol.events import EventRequest
 from tests.client.processes import with_clients
 
 #: Each load takes longer than a TTL of 10 s at these bytes per second.

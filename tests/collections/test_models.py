@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 
 from mosaik import Applied, Network, SnapshotPolicy
 from mosaik.collections import base
+from mosaik.encoding.codec import Codec
 from mosaik.errors import Rejected
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import ApplyContext, StateMachine
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
 from mosaik.transport import MemoryHub
 from tests.collections.models import CASES, Case

@@ -12,7 +12,7 @@ from mosaik.config import ClientsSection
 from mosaik.coordination import KV, Election, Event, Holder, Item, Lock, Put, Range
 from mosaik.errors import Compacted, ConfigError, LockUnavailable, Rejected
 from mosaik.machines import KeyValue
-from mosaik.machines.protocol.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
+from mosaik.state_machine.protocol.events import MAX_SCANNED, EventHistory, EventPage, EventRequest
 from tests.client.member import member
 from tests.waiting import until
 

@@ -19,8 +19,8 @@ from mosaik.machines import ApplyContext
 from mosaik.machines.key_value import Delete, Get, Grant, Put, Renew, Transaction
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.requests import Expire
-from mosaik.machines.protocol.state_machine import Timers
 from mosaik.primitives.position import Cursor
+from mosaik.state_machine.protocol.state_machine import Timers
 from tests.coordination.cluster import Cluster, simulated
 from tests.simulation.world.node import SimNode
 

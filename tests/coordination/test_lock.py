@@ -15,7 +15,7 @@ from mosaik.coordination import KV, Election, Holder, Lock, LockLease, Put, targ
 from mosaik.errors import LeaseLost, LockUnavailable, Offline, OutcomeUnknown
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.machines import KeyValue
-from mosaik.machines.protocol.events import EventPage, EventRequest
+from mosaik.state_machine.protocol.events import EventPage, EventRequest
 from tests.coordination.cluster import AnyGroup, simulated
 from tests.simulation.world.node import SimNode
 

@@ -18,8 +18,8 @@ from mosaik.coordination import KV, Election, LeaseIsAlive, Lock, Put, watch
 from mosaik.errors import ClusterLost, Compacted, LeaseLost, Rejected
 from mosaik.machines import KeyValue, StateMachine
 from mosaik.machines.key_value import GetClaim, Grant, Renew, Revoke
-from mosaik.machines.protocol.state_machine import internals_of
 from mosaik.primitives.peer import SecretKey
+from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.transport import MemoryHub
 from tests.groups.fakes import KEY, fast
 from tests.groups.runtime.snapshots.harness import force_new_cluster

@@ -13,7 +13,7 @@ from mosaik.errors import ConfigError, PermissionDenied
 from mosaik.groups.clients.connection import ClientConnection
 from mosaik.groups.clients.wire import Kind, Request, event_request_codec
 from mosaik.machines import KeyValue
-from mosaik.machines.protocol.events import MAX_PAGE_BYTES, EventRequest
+from mosaik.state_machine.protocol.events import MAX_PAGE_BYTES, EventRequest
 from tests.client.member import KEY, Member, member
 from tests.client.processes import with_clients
 from tests.client.test_credentials import revoke

@@ -61,6 +61,6 @@ async def test_read_starts_again_if_its_hold_is_lost(monkeypatch: pytest.MonkeyP
             return await self._read_rest(rest)
 
         await node.group.execute_many([Put(f"a{n}", bytes(100_000)) for n in range(9)])
-        monkeypatch.setattr("mosaik.machines.protocol.holds.HOLD_SECONDS", 0)
+        monkeypatch.setattr("mosaik.state_machine.protocol.holds.HOLD_SECONDS", 0)
         monkeypatch.setattr(KV, "_read_rest", read_late)
         assert len((await KV(node.group).read(Range.prefix("a"))).items) == 9

@@ -20,7 +20,7 @@ from mosaik.errors import (
     Rejected,
 )
 from mosaik.machines import Counter, KeyValue, Machine, command
-from mosaik.machines.protocol.events import EventHistory, EventRequest
+from mosaik.state_machine.protocol.events import EventHistory, EventRequest
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
 
 V = TypeVar("V")
@@ -270,6 +270,6 @@ def test_lock_is_handed_over_after_more_events_than_one_request_scans(
             assert second.token > first.token
             assert len(await take(KV(group).watch(since=first.token), 10)) == 10
 
-    monkeypatch.setattr("mosaik.machines.protocol.events.MAX_SCANNED", 2)
+    monkeypatch.setattr("mosaik.state_machine.protocol.events.MAX_SCANNED", 2)
     with simulated() as cluster:
         cluster.run(cluster.leader, scenario(cluster.group(cluster.leader)))

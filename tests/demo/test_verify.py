@@ -15,9 +15,9 @@ from examples.demo.verify import (
     check_results,
     check_state,
 )
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ConfigError
 from mosaik.machines import Map
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
 from mosaik.primitives.hard_state import LogId
 from mosaik.testing import StoredLog

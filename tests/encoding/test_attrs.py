@@ -10,12 +10,12 @@ import pytest
 from mosaik import ConfigError, Machine, Network, Since, command
 from mosaik.collections import Dict
 from mosaik.coordination import watch
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.testing import MachineHarness
 from mosaik.transport import MemoryHub
 from tests.blocking.support import ALONE, KEY
-from tests.machines.values.test_exact_state import holding, machine_with, restored
+from tests.state_machine.values.test_exact_state import holding, machine_with, restored
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.encoding.codec import Codec
 
 
 @pytest.mark.slow
@@ -15,7 +15,7 @@ def test_canonical_encoding_is_equal_in_every_process() -> None:
 import enum, msgspec, os
 from dataclasses import dataclass
 from typing import ClassVar
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.encoding.codec import Codec
 
 Right = enum.Enum("Right", {name: name for name in "abcdefgh"})
 class Name(msgspec.Struct, frozen=True, array_like=True):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec
 
 
 class Picky(msgspec.Struct):

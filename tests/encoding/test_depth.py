@@ -9,7 +9,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
+from mosaik.encoding.depth import MAX_NESTING, is_too_deep
 
 encode = msgspec.msgpack.Encoder().encode
 

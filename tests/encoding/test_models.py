@@ -26,11 +26,11 @@ from pydantic import (
 )
 
 from mosaik.cli.log.dump import decode_payload
+from mosaik.encoding.codec import Codec, decode_json
+from mosaik.encoding.declared_types import require_round_trip
+from mosaik.encoding.type_info import find_unhashable, has_bounded_depth
 from mosaik.errors import CodecError
-from mosaik.machines.values.result_codec import ResultCodec
-from mosaik.primitives.encoding.codec import Codec, decode_json
-from mosaik.primitives.encoding.declared_types import require_round_trip
-from mosaik.primitives.encoding.type_info import find_unhashable, has_bounded_depth
+from mosaik.state_machine.values.result_codec import ResultCodec
 
 T = TypeVar("T")
 
@@ -223,7 +223,7 @@ def test_type_that_cannot_arrive_equal_is_refused(of: Any, message: str) -> None
 
 def test_codec_imports_neither_pydantic_nor_attrs() -> None:
     program = (
-        "import sys, dataclasses as d; from mosaik.primitives.encoding.codec import Codec;"
+        "import sys, dataclasses as d; from mosaik.encoding.codec import Codec;"
         "Codec(d.make_dataclass('A', []) | d.make_dataclass('B', []));"
         "assert not {'pydantic', 'attr'} & set(sys.modules)"
     )

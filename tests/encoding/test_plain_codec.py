@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any, cast
 
 import mosaik
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
-from mosaik.primitives.encoding.conversion import from_wire, to_wire
-from mosaik.primitives.encoding.type_info import type_info
-from mosaik.primitives.encoding.wire_type import wire_type
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.conversion import from_wire, to_wire
+from mosaik.encoding.type_info import type_info
+from mosaik.encoding.wire_type import wire_type
 
 
 def test_types_of_all_plain_codecs_are_valid_and_need_no_conversion() -> None:

@@ -20,10 +20,10 @@ import pytest
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from mosaik import ConfigError, Digest, PeerId
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.errors import CodecError
 from mosaik.machines import Map
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.declared_types import require_encodable, require_round_trip
 
 T = TypeVar("T")
 

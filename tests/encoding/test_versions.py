@@ -14,9 +14,9 @@ import pytest
 from msgspec.msgpack import encode
 
 from mosaik import ConfigError, Since
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import CodecError
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 
 #: Makes a class from its fields, each a name, a type and optionally a default.
 Make = Callable[..., Any]

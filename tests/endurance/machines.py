@@ -8,7 +8,7 @@ from typing import Annotated, Final, NamedTuple
 
 from mosaik import IndexOf, Machine, Rejected, Table, TaskRun, command, query, task
 from mosaik.machines import KeyValue
-from mosaik.machines.protocol.calls import Command
+from mosaik.state_machine.protocol.calls import Command
 
 #: The most shipped parcels that the ledger keeps, so that its state levels off.
 KEPT_PARCELS: Final = 50

@@ -36,7 +36,7 @@ from mosaik.cli.node.stdio import EventWriter, ReportEvent, serve_requests
 from mosaik.config import Config
 from mosaik.consensus.parameters import Parameters
 from mosaik.errors import QueryOffline
-from mosaik.machines.protocol.factory import create_machine
+from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.streams import Gap
 from tests.endurance.machines import Ledger, store
 from tests.endurance.usage import resident_memory

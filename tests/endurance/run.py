@@ -25,7 +25,7 @@ import pytest
 from mosaik import Client, GroupKey, Operator
 from mosaik.errors import GroupError, VersionNotInForce, WrongKey
 from mosaik.machines.key_value import Get
-from mosaik.machines.protocol.calls import Command
+from mosaik.state_machine.protocol.calls import Command
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import ProcessEvent
 from tests.endurance import machines, member

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from mosaik.machines.protocol.events import Event
 from mosaik.primitives.ids import PeerId
+from mosaik.state_machine.protocol.events import Event
 from mosaik.streams import Gap
 from tests.endurance import run, workload
 from tests.endurance.member import Listener, Tick, fail_on_unhandled_error

@@ -24,7 +24,7 @@ from mosaik import Client, DuplicateKey, GroupKey, MosaikError, Rejected
 from mosaik.coordination import KV, LeaseIsAlive, Lock, LockLease
 from mosaik.errors import CommandFailed, LeaseLost
 from mosaik.machines.key_value import Delete, Get, Put
-from mosaik.machines.protocol.events import Event, Item
+from mosaik.state_machine.protocol.events import Event, Item
 from mosaik.testing import Cluster, ClusterNode, Recorder
 from mosaik.testing.linearizability import assert_linearizable
 from mosaik.testing.processes.process import RequestFailed

@@ -39,7 +39,7 @@ async def test_watch_that_is_not_read_holds_one_reply_and_loses_nothing(
 async def test_watch_that_falls_behind_a_compaction_is_canceled(
     member: Member, client: GrpcClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mosaik.machines.protocol.holds.HOLD_SECONDS", 0)
+    monkeypatch.setattr("mosaik.state_machine.protocol.holds.HOLD_SECONDS", 0)
     slow = await client.watch(**ALL)
     slow.is_reading = False
     await member.group.execute(Put("large", bytes(100_000)))

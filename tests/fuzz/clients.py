@@ -9,12 +9,12 @@ from functools import cache
 from typing import Any, Final
 
 from mosaik.client.connection import connect
+from mosaik.encoding.codec import Codec
 from mosaik.groups.clients import lanes, operator_protocol, wire
 from mosaik.groups.clients.outcome_codec import OutcomeCodec, results_codec
 from mosaik.machines import Counter
-from mosaik.machines.protocol.events import EventRequest
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionHeader, SessionOp, wrap
+from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.transport import Link
 from tests.client.member import Member, member
 from tests.fuzz.examples import encodings

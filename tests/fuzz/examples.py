@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
 from mosaik.groups.clients.wire import Kind
-from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["encodings"]
 

@@ -204,7 +204,7 @@ def tokens() -> Iterator[bytes]:
     yield b'{"alg":"HS256","typ":"JWT","kid":"a"}'
 
 
-CODEC: Final = ("mosaik.primitives.encoding.codec", "mosaik.primitives.ids")
+CODEC: Final = ("mosaik.encoding.codec", "mosaik.primitives.ids")
 
 TARGETS: Final = {
     "bond": Target(

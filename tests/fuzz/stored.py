@@ -19,12 +19,11 @@ from blake3 import blake3
 from mosaik.admin.force_new import plan as recovery
 from mosaik.cli.log.dump import entry_fields, format_payload
 from mosaik.config import Config
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, MosaikError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.machines import Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
-from mosaik.machines.values.result_codec import ResultCodec
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import (
     HEADER_SIZE,
     Entry,
@@ -47,6 +46,7 @@ from mosaik.primitives.session_header import (
     with_effects,
     wrap,
 )
+from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.storage.backends.rocksdb import wal as rocksdb_wal
 from mosaik.storage.backends.sqlite import wal as sqlite_wal
 from mosaik.storage.backup import format as backup
@@ -460,7 +460,7 @@ TARGETS: Final = {
             round_trip(hard_state_codec),
             round_trip(configuration_codec),
         ),
-        ("mosaik.primitives.encoding.codec", "mosaik.storage.store.format.metadata"),
+        ("mosaik.encoding.codec", "mosaik.storage.store.format.metadata"),
     ),
     "watermark": Target(slots, (marks, marks_resealed), ("mosaik.storage.store.format.watermark",)),
     "engines": Target(
@@ -476,7 +476,7 @@ TARGETS: Final = {
     "snapshot": Target(
         snapshot_files,
         (snapshots.decode, snapshot_resealed, snapshot_contents),
-        ("mosaik.storage.snapshots.format", "mosaik.primitives.encoding.chunks"),
+        ("mosaik.storage.snapshots.format", "mosaik.encoding.chunks"),
     ),
     "settings": Target(
         lambda: [SETTINGS],

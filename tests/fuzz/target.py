@@ -10,8 +10,8 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile, TemporaryFile
 from typing import Any, Final, NamedTuple
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import InternalError, MosaikError
-from mosaik.primitives.encoding.codec import Codec
 
 __all__ = ["MAX_INPUT", "MemoryFile", "Target", "LimitExceeded", "check_input", "round_trip"]
 

@@ -22,12 +22,12 @@ from mosaik.groups.clients.lanes import Lanes
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter, KeyValue, Map
-from mosaik.machines.protocol.events import Item
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.ids import Digest
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey
 from mosaik.primitives.run import join_runs, seal_runs
 from mosaik.primitives.session_header import SessionHeader, SessionOp, with_effects, wrap
+from mosaik.state_machine.protocol.events import Item
 from mosaik.streams.key import StreamKey
 from mosaik.tickets import Ticket
 from mosaik.transport.badges import Badges

@@ -19,13 +19,13 @@ import msgspec
 
 import mosaik
 from mosaik.collections.replica import queue, table, vector
+from mosaik.encoding.codec import Codec
 from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects
 from mosaik.machines.machine.tasks.store import TaskState
-from mosaik.machines.values import classes
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.state_machine.values import classes
 from mosaik.storage.store.format.metadata import RecordCodec
 from tests.fuzz.examples import encodings
 

@@ -19,12 +19,12 @@ import pytest
 from mosaik.discovery import mdns
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.clients.lanes import Lanes
-from mosaik.machines.values.result_codec import ResultCodec
-from mosaik.machines.values.sets import StableFrozenSet, StableSet
-from mosaik.machines.values.shapes import STANDARD
-from mosaik.machines.values.table import Table
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
+from mosaik.state_machine.values.result_codec import ResultCodec
+from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
+from mosaik.state_machine.values.shapes import STANDARD
+from mosaik.state_machine.values.table import Table
 
 #: Snapshots and results hold a value in the same form.
 _VALUES: Final[list[tuple[Any, str]]] = [

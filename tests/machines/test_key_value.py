@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mosaik import Cursor
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, Compacted, ConfigError, FrameTooLarge, Rejected
 from mosaik.machines import ApplyContext, KeyValue
 from mosaik.machines.key_value import (
@@ -29,8 +30,7 @@ from mosaik.machines.key_value import (
 )
 from mosaik.machines.key_value.requests import Checkpoint, Withdraw
 from mosaik.machines.key_value.sorted_items import SortedItems
-from mosaik.machines.protocol.events import EventHistory, EventRequest
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.state_machine.protocol.events import EventHistory, EventRequest
 
 KEYS = st.sampled_from(["a", "a/", "a/1", "a/2", "b", "é"])
 VALUES = st.sampled_from([b"", b"x"])

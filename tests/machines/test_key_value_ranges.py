@@ -39,8 +39,8 @@ from mosaik.machines.key_value import (
     sorted_items,
     transactions,
 )
-from mosaik.machines.protocol.events import INTERNAL, MAX_PAGE_BYTES, EventRequest
-from mosaik.machines.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.events import INTERNAL, MAX_PAGE_BYTES, EventRequest
+from mosaik.state_machine.protocol.state_machine import internals_of
 from tests.machines.test_key_value import apply, query
 
 RAW = st.lists(

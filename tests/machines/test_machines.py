@@ -10,11 +10,11 @@ from uuid import UUID
 import msgspec
 import pytest
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import ApplyContext, Counter, Map, NoOp
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 
 def run(machine: StateMachine[Any, Any, Any], *commands: Any) -> Any:

@@ -18,8 +18,8 @@ import pytest
 from msgspec import Meta, Struct
 
 from mosaik import Digest, PeerId
+from mosaik.encoding.schema import describe_shape
 from mosaik.machines import Counter, Map, NoOp
-from mosaik.primitives.encoding.schema import describe_shape
 from mosaik.tickets import Hs256, Jwt
 
 T = TypeVar("T")

@@ -20,9 +20,9 @@ from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.status.problems import CATALOG
 from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
-from mosaik.machines.protocol.events import EventRequest
 from mosaik.monitoring.metrics import MetricsCollector
 from mosaik.primitives.entry import HEADER_SIZE
+from mosaik.state_machine.protocol.events import EventRequest
 from tests.docs.pages import DOCS, ROOT
 from tests.groups.runtime.post_office import Office
 from tests.monitoring.test_monitor import start_group

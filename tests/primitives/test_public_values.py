@@ -26,8 +26,8 @@ import mosaik
 from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, Table, tickets
 from mosaik.coordination import Key, Put, Range, Transaction
 from mosaik.discovery import Catalog, DiscoveryConfig
+from mosaik.encoding.records import Since
 from mosaik.groups import AppliedRange
-from mosaik.primitives.encoding.records import Since
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.peer import PeerEntry, PeerVersion, SecretKey, SignedPeerEntry

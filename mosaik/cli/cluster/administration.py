@@ -27,10 +27,10 @@ from mosaik.cli.output import (
 from mosaik.client.node_backup import back_up_groups, find_omitted
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings
+from mosaik.encoding.digest import short
 from mosaik.errors import MosaikError
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.status import GroupReport, SnapshotReport
-from mosaik.primitives.ids import short
 
 
 @click.group()

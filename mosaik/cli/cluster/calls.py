@@ -11,18 +11,18 @@ from mosaik.cli.cluster.connection import with_machine
 from mosaik.cli.cluster.values import format_value
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
-from mosaik.errors import CommandFailed, VersionNotInForce
-from mosaik.machines import StateMachine
-from mosaik.machines.protocol.calls import name_of
-from mosaik.primitives.encoding.annotations import (
+from mosaik.encoding.annotations import (
     bare_type,
     bound_fields,
     class_in,
     union_members,
 )
-from mosaik.primitives.encoding.codec import decode_json
-from mosaik.primitives.encoding.records import is_record
+from mosaik.encoding.codec import decode_json
+from mosaik.encoding.records import is_record
+from mosaik.errors import CommandFailed, VersionNotInForce
+from mosaik.machines import StateMachine
 from mosaik.primitives.entry import InternalCommand
+from mosaik.state_machine.protocol.calls import name_of
 
 _json_option: Final = click.option(
     "--json", "as_json", is_flag=True, help="Print the JSON on one line."

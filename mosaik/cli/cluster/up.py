@@ -14,6 +14,7 @@ from typing import Final
 import click
 
 from mosaik._system.console import export_command, printenv_command
+from mosaik._system.ports import free_ports
 from mosaik._system.processes import start_process
 from mosaik._system.signals import HANGUP_SIGNALS, STOP_SIGNALS, on_signals
 from mosaik.cli.output import format_table, print_lines
@@ -23,7 +24,6 @@ from mosaik.config import Config
 from mosaik.errors import ConfigError, DialError, GroupError
 from mosaik.groups import GroupKey
 from mosaik.groups.status import GroupReport
-from mosaik.testing.ports import free_ports
 
 #: Seconds that the nodes have to form a group, and between two checks of that.
 _START_TIMEOUT: Final = 60.0

@@ -11,10 +11,10 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from mosaik.primitives.encoding.clocks import show_clock
-from mosaik.primitives.encoding.codec import to_plain
-from mosaik.primitives.encoding.records import is_attrs_class, is_model, is_object_class
-from mosaik.primitives.encoding.text_classes import MASK, is_secret, is_text_class
+from mosaik.encoding.clocks import show_clock
+from mosaik.encoding.codec import to_plain
+from mosaik.encoding.records import is_attrs_class, is_model, is_object_class
+from mosaik.encoding.text_classes import MASK, is_secret, is_text_class
 from mosaik.primitives.ids import Digest
 
 

@@ -24,17 +24,13 @@ from mosaik.cli.options import (
 )
 from mosaik.cli.output import print_warning, printable
 from mosaik.cli.rows import change_fields, format_change
+from mosaik.encoding.digest import short
+from mosaik.encoding.text_classes import MASK, SECRET
+from mosaik.encoding.text_form import for_display
 from mosaik.errors import ERROR_RESULTS, CodecError
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
 from mosaik.machines.machine.tasks.commands import FinishRun
-from mosaik.machines.protocol.calls import name_of, preview, text_of
-from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
-from mosaik.machines.values.stream import Reader, unpack
-from mosaik.primitives.calls.names import NAME_FIELD
-from mosaik.primitives.encoding.text_classes import MASK, SECRET
-from mosaik.primitives.encoding.text_form import for_display
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.ids import short
 from mosaik.primitives.machine_record import (
     MachineRecord,
     machine_record_of,
@@ -42,11 +38,15 @@ from mosaik.primitives.machine_record import (
     revision_of,
 )
 from mosaik.primitives.membership import configuration_codec
-from mosaik.primitives.record_changes import describe_record_changes
 from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
+from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.schema.record_changes import describe_record_changes
 from mosaik.state.changes import RowChange, touched_by
 from mosaik.state.text import value_text
 from mosaik.state.values import StandIns
+from mosaik.state_machine.protocol.calls import name_of, preview, text_of
+from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.state_machine.values.stream import Reader, unpack
 from mosaik.storage.store.verify import Finding
 
 _PAYLOAD_CHARS: Final = 200

@@ -16,8 +16,8 @@ from mosaik.cli.options import (
 )
 from mosaik.cli.output import print_json
 from mosaik.client.settings import select_group
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.primitives.ids import short
 from mosaik.storage import LogIdentity
 from mosaik.transport.identity import KEY_NAME, Identity
 

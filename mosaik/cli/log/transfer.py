@@ -36,8 +36,8 @@ from mosaik.cli.output import (
     print_warning,
     progress_bar,
 )
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.primitives.ids import short
 from mosaik.storage.backup.point import format_time, parse_point
 from mosaik.storage.offline import require_file_owner
 from mosaik.transport.identity import KEY_NAME

@@ -25,12 +25,12 @@ import msgspec
 
 from mosaik._system.stdin import open_stdin
 from mosaik.cli.node.lines import LineWriter
+from mosaik.encoding.codec import decode_json
 from mosaik.errors import ERROR_RESULTS
 from mosaik.groups import Consistency
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines import StateMachine
-from mosaik.machines.protocol.error_site import format_frames
-from mosaik.primitives.encoding.codec import decode_json
+from mosaik.state_machine.protocol.error_site import format_frames
 
 if TYPE_CHECKING:
     from mosaik.groups import Group

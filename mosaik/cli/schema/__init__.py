@@ -18,8 +18,8 @@ from mosaik.client.operator import Operator, fetch_schema
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.machines.protocol.factory import create_machine
-from mosaik.primitives.schema_change import SchemaChange, Verdict
+from mosaik.schema.change import SchemaChange, Verdict
+from mosaik.state_machine.protocol.factory import create_machine
 
 #: The status if nothing could be compared. It is that of a usage error, because 1 is a verdict.
 _NOT_COMPARED: Final = 2

@@ -9,11 +9,11 @@ from mosaik.cli.schema.file import SchemaFile, describe_machine, query_schema
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.machines.machine.base import runner_of
-from mosaik.primitives.calls.compare import command_names, compare_calls
-from mosaik.primitives.calls.defaults import call_defaults
-from mosaik.primitives.calls.names import TASK_PREFIX, describe_call
 from mosaik.primitives.machine_record import MachineRecord, Schema
-from mosaik.primitives.schema_change import SchemaChange, Verdict, needs_mark
+from mosaik.schema.calls.compare import command_names, compare_calls
+from mosaik.schema.calls.defaults import call_defaults
+from mosaik.schema.calls.names import TASK_PREFIX, describe_call
+from mosaik.schema.change import SchemaChange, Verdict, needs_mark
 
 #: What an edited default applies to.
 _SCOPES: Final = {

@@ -8,19 +8,19 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any, Final
 
+from mosaik.encoding.records import RecordField, fields_of
+from mosaik.encoding.schema import described_fields
 from mosaik.errors import MosaikError
 from mosaik.machines.machine.declarations.definition import Definition, Handler
 from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, name_in_record
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
-from mosaik.machines.values.classes import Classes
-from mosaik.machines.values.stream import Reader, unpack
-from mosaik.primitives.calls.names import TASK_PREFIX
-from mosaik.primitives.encoding.records import RecordField, fields_of
-from mosaik.primitives.encoding.schema import described_fields
 from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineRecord
+from mosaik.schema.calls.names import TASK_PREFIX
 from mosaik.state.text import to_json
 from mosaik.state.values import StandIns
+from mosaik.state_machine.values.classes import Classes
+from mosaik.state_machine.values.stream import Reader, unpack
 
 ATTRIBUTES, FIELDS, ARGUMENTS = "attributes", "fields", "arguments"
 TASK_ARGUMENTS: Final = "task_arguments"

@@ -12,13 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.cli.schema.defaults import describe_defaults
+from mosaik.encoding.schema import describe_schema
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX
-from mosaik.primitives.calls.tree import tree_of
-from mosaik.primitives.encoding.schema import describe_schema
 from mosaik.primitives.machine_record import (
     FIELD_DEFAULT,
     ROW_SCHEMA,
@@ -28,6 +26,8 @@ from mosaik.primitives.machine_record import (
     require_well_formed,
     with_revision,
 )
+from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
+from mosaik.schema.calls.tree import tree_of
 
 FORMAT: Final = 1
 MAX_FILE_BYTES: Final = 8 << 20

@@ -8,12 +8,12 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import inspect
 
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.declared_types import require_round_trip
+from mosaik.encoding.depth import MAX_NESTING, is_too_deep
+from mosaik.encoding.schema import describe_shape
+from mosaik.encoding.type_info import find_unhashable, type_info, walk
 from mosaik.errors import CodecError, ConfigError, Rejected
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.declared_types import require_round_trip
-from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
-from mosaik.primitives.encoding.schema import describe_shape
-from mosaik.primitives.encoding.type_info import find_unhashable, type_info, walk
 
 T = TypeVar("T")
 

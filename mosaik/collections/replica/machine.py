@@ -22,11 +22,11 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 import msgspec
 
 from mosaik._util.loops import start_in_thread
+from mosaik.encoding.chunks import decode_records, encode_records, require_end
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError
-from mosaik.machines.protocol.state_machine import ApplyContext, Hasher, StateMachine
-from mosaik.primitives.encoding.chunks import decode_records, encode_records, require_end
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.state_machine import ApplyContext, Hasher, StateMachine
 
 #: The result of any command. Sessions store results in snapshots, so the type must be complete.
 Result = bool | int | bytes | tuple[bytes, ...] | None

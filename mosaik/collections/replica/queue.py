@@ -14,7 +14,7 @@ from sortedcontainers import SortedList
 
 from mosaik.collections.replica.elements import Priorities
 from mosaik.collections.replica.machine import Contents, Write
-from mosaik.machines.values.segmented_dict import SegmentedDict
+from mosaik.state_machine.values.segmented_dict import SegmentedDict
 
 #: An encoded priority, key and value.
 Item = tuple[bytes, bytes, bytes]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from mosaik.collections.replica.machine import Contents, Write
-from mosaik.machines.values.segmented_dict import SegmentedDict
+from mosaik.state_machine.values.segmented_dict import SegmentedDict
 
 
 class Put(Write[bytes | None], frozen=True, tag=1):

@@ -38,11 +38,12 @@ from typing import Final
 
 from mosaik.consensus import BootstrapGate, BootstrapProgress, View
 from mosaik.discovery import BootstrapStatus
+from mosaik.encoding.digest import short
 from mosaik.errors import GroupMismatch, InvalidTicket, StorageMismatch
 from mosaik.groups._host import HostNode
 from mosaik.groups.bonds.mesh import Mesh
 from mosaik.groups.config import SETTINGS, GroupConfig, Observer
-from mosaik.primitives.ids import PeerId, short
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import GroupSettings
 from mosaik.storage import LogIdentity
 from mosaik.storage.data_dir.manifest import without_secrets

@@ -19,6 +19,8 @@ import hmac
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, GroupError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.connection import SharedConnection
@@ -34,8 +36,7 @@ from mosaik.groups.bonds.wire import (
 )
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.key import GroupKey, KeyRing
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.machine_record import Schema
 from mosaik.primitives.peer import SignedPeerEntry
 from mosaik.transport.contract import CloseReason, Link

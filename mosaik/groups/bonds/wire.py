@@ -6,8 +6,8 @@ import msgspec
 from msgspec import Meta
 
 from mosaik.consensus import Envelope
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.groups.bonds.versions import FIRST, VersionRange
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,

@@ -27,6 +27,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import (
     AdminDisabled,
     CodecError,
@@ -50,7 +51,6 @@ from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.clients.wire import Member, Refusal
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.task_reports import TaskReport
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 

@@ -5,14 +5,14 @@ from contextlib import suppress
 from typing import Any, Final
 
 from mosaik import errors
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, GroupError, MosaikError
 from mosaik.groups.clients.wire import MAX_PAYLOAD
 from mosaik.groups.encoded_result import EncodedResult
-from mosaik.machines.protocol.calls import text_of
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of, result_codec_of
-from mosaik.machines.values.result_codec import UnavailableResult
-from mosaik.machines.values.unknown import mark_literals
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
+from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of, result_codec_of
+from mosaik.state_machine.values.result_codec import UnavailableResult
+from mosaik.state_machine.values.unknown import mark_literals
 from mosaik.transport.contract import MAX_FRAME
 
 _MAX_MESSAGE: Final = 4096

@@ -17,8 +17,8 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from mosaik.errors import MosaikError
-from mosaik.machines.protocol.calls import name_of
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.calls import name_of
 
 log = logging.getLogger("mosaik.groups")
 

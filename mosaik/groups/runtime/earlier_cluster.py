@@ -12,11 +12,11 @@ from shlex import quote
 from typing import Final
 
 from mosaik._util.pacing import Backoff
+from mosaik.encoding.digest import short
 from mosaik.errors import UnexpectedStore
 from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.primitives.ids import short
 from mosaik.storage.data_dir.manifest import without_secrets
 from mosaik.storage.snapshots.archive import SnapshotArchive
 

@@ -89,8 +89,8 @@ from mosaik.groups.runtime.snapshots.resume import (
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.hard_state import LogId
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.transient import is_transient

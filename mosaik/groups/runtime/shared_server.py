@@ -13,10 +13,10 @@ from typing import Final
 from weakref import WeakSet
 
 from mosaik._util.pacing import Backoff
+from mosaik.encoding.digest import short
 from mosaik.errors import StorageError
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.state import GroupState
-from mosaik.primitives.ids import short
 from mosaik.storage.store.siblings import HasSiblings
 from mosaik.storage.store.store import EngineStore
 

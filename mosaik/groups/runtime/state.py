@@ -11,12 +11,13 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from mosaik.consensus import Event, EventKind, View
+from mosaik.encoding.digest import short
 from mosaik.errors import ClusterLost, GroupTerminated
 from mosaik.groups.bonds.bond import Bond, BondTable
 from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.activity import Activity, IndexTimer
-from mosaik.primitives.ids import PeerId, short
+from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
 

@@ -26,11 +26,11 @@ from mosaik.groups.status.reports import (
     SnapshotReport,
     TransferReport,
 )
-from mosaik.machines.protocol.state_machine import StateSize, internals_of
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import PeerEntry
+from mosaik.state_machine.protocol.state_machine import StateSize, internals_of
 
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(

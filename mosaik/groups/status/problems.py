@@ -11,13 +11,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from mosaik.consensus import View
+from mosaik.encoding.digest import short
 from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.io import slow_write_timeout
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
-from mosaik.primitives.ids import short
 from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
 _RECONNECT: Final = "Start it or repair the network."

@@ -34,8 +34,8 @@ from mosaik.machines.key_value.results import LeaseInfo as LeaseInfo
 from mosaik.machines.key_value.results import LockState as LockState
 from mosaik.machines.key_value.results import Outcome as Outcome
 from mosaik.machines.key_value.results import Usage as Usage
-from mosaik.machines.protocol.events import Item as Item
-from mosaik.machines.protocol.keys import in_range as in_range
-from mosaik.machines.protocol.keys import key_from_bytes as key_from_bytes
-from mosaik.machines.protocol.keys import key_to_bytes as key_to_bytes
-from mosaik.machines.protocol.keys import prefix_range as prefix_range
+from mosaik.state_machine.protocol.events import Item as Item
+from mosaik.state_machine.protocol.keys import in_range as in_range
+from mosaik.state_machine.protocol.keys import key_from_bytes as key_from_bytes
+from mosaik.state_machine.protocol.keys import key_to_bytes as key_to_bytes
+from mosaik.state_machine.protocol.keys import prefix_range as prefix_range

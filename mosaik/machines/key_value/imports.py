@@ -28,8 +28,8 @@ from mosaik.machines.key_value.requests import (
 )
 from mosaik.machines.key_value.results import KeyValueRejected
 from mosaik.machines.key_value.store import Store
-from mosaik.machines.protocol.keys import sort_key
-from mosaik.machines.protocol.state_machine import ApplyContext
+from mosaik.state_machine.protocol.keys import sort_key
+from mosaik.state_machine.protocol.state_machine import ApplyContext
 
 _SERVED_MEANWHILE: Final = (ImportRequest, GetUsage, SetQuota, Checkpoint, Expire)
 

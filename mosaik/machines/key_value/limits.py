@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from mosaik.errors import ConfigError, FrameTooLarge
-from mosaik.machines.protocol.keys import key_from_bytes, key_to_bytes
+from mosaik.state_machine.protocol.keys import key_from_bytes, key_to_bytes
 
 #: The longest key or lock name.
 MAX_KEY_BYTES: Final = 4096

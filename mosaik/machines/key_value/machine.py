@@ -53,8 +53,9 @@ from mosaik.machines.key_value.results import (
 )
 from mosaik.machines.key_value.store import Store
 from mosaik.machines.key_value.transactions import apply_put, apply_transaction, check_put
-from mosaik.machines.protocol.events import MIN_HISTORY_BYTES, EventHistory, Item
-from mosaik.machines.protocol.state_machine import (
+from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.events import MIN_HISTORY_BYTES, EventHistory, Item
+from mosaik.state_machine.protocol.state_machine import (
     ApplyContext,
     Hasher,
     Internals,
@@ -62,8 +63,7 @@ from mosaik.machines.protocol.state_machine import (
     StateSize,
     has_complete_snapshots,
 )
-from mosaik.machines.values.result_codec import TypedResults
-from mosaik.primitives.ids import Digest
+from mosaik.state_machine.values.result_codec import TypedResults
 
 _LeaseResult = LeaseInfo | LeaseIds | Claim | Claimants | LockState
 KeyValueResult = int | float | bool | Item | Page | Outcome | Usage | _LeaseResult | None

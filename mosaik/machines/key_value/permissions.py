@@ -11,9 +11,9 @@ from mosaik.machines.key_value import requests
 from mosaik.machines.key_value.leases import IMPORTED, LeaseTable
 from mosaik.machines.key_value.ranges import Range
 from mosaik.machines.key_value.store import Store
-from mosaik.machines.protocol.events import INTERNAL, EventRequest
-from mosaik.machines.protocol.keys import bounds_of, key_from_bytes, key_to_bytes, prefix_range
 from mosaik.primitives.access import Caller
+from mosaik.state_machine.protocol.events import INTERNAL, EventRequest
+from mosaik.state_machine.protocol.keys import bounds_of, key_from_bytes, key_to_bytes, prefix_range
 
 #: The requests that neither name nor return a key. None stands for the closing of a session.
 _KEYLESS: Final = (

@@ -5,7 +5,7 @@ Theory of operation
 A step examines up to 1,000 keys, so it never stalls the event loop. If keys remain, its `Page` has the
 request for the ``rest``, which names the position in the history at which the first step read. All steps
 therefore see one state, on any member. The member that has answered a step holds what the next one needs, in
-case the history moves on; see `mosaik.machines.protocol.holds`.
+case the history moves on; see `mosaik.state_machine.protocol.holds`.
 
 The same keeps the result of a transaction small, which every member computes and caches. Its pages
 share the limits of one step, and the caller reads their rest afterwards.
@@ -21,9 +21,9 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.machines.key_value.limits import Request, check_prefix, check_range
-from mosaik.machines.protocol.calls import Query
-from mosaik.machines.protocol.events import Item
-from mosaik.machines.protocol.keys import prefix_range, sort_key
+from mosaik.state_machine.protocol.calls import Query
+from mosaik.state_machine.protocol.events import Item
+from mosaik.state_machine.protocol.keys import prefix_range, sort_key
 
 Field = Literal["value", "revision", "create_revision", "version", "lease"]
 FIELDS: Final[tuple[Field, ...]] = get_args(Field)

@@ -8,7 +8,7 @@ import msgspec
 
 from mosaik.errors import Rejected
 from mosaik.machines.key_value.ranges import Page
-from mosaik.machines.protocol.events import Item
+from mosaik.state_machine.protocol.events import Item
 
 Reason = Literal[
     "compacted",

@@ -7,6 +7,8 @@ from typing import Final
 
 import msgspec
 
+from mosaik.encoding.chunks import decode_records, drain, encode_records, require_end
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.limits import MAX_PAGE_ITEMS
 from mosaik.machines.key_value.ranges import Page
@@ -26,10 +28,8 @@ from mosaik.machines.key_value.results import (
     Usage,
 )
 from mosaik.machines.key_value.sorted_items import SortedItems
-from mosaik.machines.protocol.events import Event, EventHistory, Item, StoredEvent
-from mosaik.machines.protocol.keys import bounds_of, sort_key
-from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records, require_end
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
+from mosaik.state_machine.protocol.events import Event, EventHistory, Item, StoredEvent
+from mosaik.state_machine.protocol.keys import bounds_of, sort_key
 
 #: A snapshot starts with the first and last lease id, the clock of the leases, the quota, the last
 #: compaction, and the numbers of leases and items.

@@ -29,10 +29,10 @@ from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces_method
 from mosaik.machines.machine.views.access import changed_by_query
-from mosaik.machines.protocol.calls import Command, Query, describe_misuse
-from mosaik.machines.protocol.context import ApplyContext, MachineContext
-from mosaik.machines.protocol.state_machine import Hasher, Internals, StateMachine, StateSize
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse
+from mosaik.state_machine.protocol.context import ApplyContext, MachineContext
+from mosaik.state_machine.protocol.state_machine import Hasher, Internals, StateMachine, StateSize
 
 if TYPE_CHECKING:
     from mosaik.groups.runtime.machine.kind import MachineKind

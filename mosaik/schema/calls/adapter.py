@@ -17,12 +17,12 @@ from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError
-from mosaik.primitives.calls.defaults import call_defaults
-from mosaik.primitives.calls.editor import Editor, Edits
-from mosaik.primitives.calls.tree import Pairs, Part, Record, tree_of
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
+from mosaik.schema.calls.defaults import call_defaults
+from mosaik.schema.calls.editor import Editor, Edits
+from mosaik.schema.calls.tree import Pairs, Part, Record, tree_of
 
 
 def fingerprint_of(canonical: bytes) -> bytes:

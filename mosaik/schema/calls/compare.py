@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
-from mosaik.primitives.calls.names import TASK_PREFIX, describe_call
-from mosaik.primitives.calls.tree import Pairs, Part, Record, tree_of
-from mosaik.primitives.schema_change import SchemaChange, Verdict, addition, needs_mark
+from mosaik.schema.calls.names import TASK_PREFIX, describe_call
+from mosaik.schema.calls.tree import Pairs, Part, Record, tree_of
+from mosaik.schema.change import SchemaChange, Verdict, addition, needs_mark
 
 
 def command_names(schema: Mapping[str, str]) -> set[str]:

@@ -6,13 +6,13 @@ from typing import Any
 
 from msgspec import UNSET
 
+from mosaik.encoding.annotations import union_members
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.records import fields_of
+from mosaik.encoding.schema import described_fields
+from mosaik.encoding.wire_type import EXTRA_FIELDS, extended
 from mosaik.errors import CodecError
-from mosaik.primitives.calls.tree import Pairs, tree_of
-from mosaik.primitives.encoding.annotations import union_members
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.records import fields_of
-from mosaik.primitives.encoding.schema import described_fields
-from mosaik.primitives.encoding.wire_type import EXTRA_FIELDS, extended
+from mosaik.schema.calls.tree import Pairs, tree_of
 
 
 def call_defaults(

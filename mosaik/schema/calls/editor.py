@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
+from mosaik.encoding.canonical import container_header
+from mosaik.encoding.codec import split_encoded
+from mosaik.encoding.wire_type import UNSET_FIELDS
 from mosaik.errors import CodecError
-from mosaik.primitives.calls.names import describe_call, name_in
-from mosaik.primitives.calls.tree import Part, Record, Tree
-from mosaik.primitives.encoding.canonical import container_header
-from mosaik.primitives.encoding.codec import split_encoded
-from mosaik.primitives.encoding.wire_type import UNSET_FIELDS
+from mosaik.schema.calls.names import describe_call, name_in
+from mosaik.schema.calls.tree import Part, Record, Tree
 
 #: The kinds in a schema whose values are decoded from MessagePack as each class.
 _KINDS: Final[dict[type, set[str]]] = {

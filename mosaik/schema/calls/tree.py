@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 
-from mosaik.primitives.calls.names import TASK_PREFIX
+from mosaik.schema.calls.names import TASK_PREFIX
 
 _NOTES: Final = re.compile(
     r"(?:, at position (\d+))?(?:, since (\d+))?(?:, default (\w+))?(, optional)?\Z"

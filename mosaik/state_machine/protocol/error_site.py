@@ -22,7 +22,7 @@ from typing import Final, Self
 import msgspec
 
 from mosaik.errors import CommandFailed, MosaikError, Rejected, RemoteTraceback
-from mosaik.machines.protocol.calls import describe_error
+from mosaik.state_machine.protocol.calls import describe_error
 
 MAX_FRAMES_BYTES: Final = 4096
 #: The limit of one path, name, source line or message.

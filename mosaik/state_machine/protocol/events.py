@@ -25,10 +25,10 @@ from typing import Final, Generic, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from mosaik.encoding.chunks import decode_records, drain, encode_records
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, Compacted, ConfigError
-from mosaik.machines.protocol.holds import Holds, Scope
-from mosaik.primitives.encoding.chunks import decode_records, drain, encode_records
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
+from mosaik.state_machine.protocol.holds import Holds, Scope
 
 V_co = TypeVar("V_co", covariant=True)
 

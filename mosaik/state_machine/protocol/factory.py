@@ -6,7 +6,7 @@ from traceback import walk_tb
 from typing import Any, Final, TypeGuard
 
 from mosaik.errors import ConfigError
-from mosaik.machines.protocol.state_machine import StateMachine
+from mosaik.state_machine.protocol.state_machine import StateMachine
 
 _DEFAULT: Final = "mosaik.machines:KeyValue"
 

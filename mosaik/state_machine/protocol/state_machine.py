@@ -7,16 +7,16 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
+from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import ERROR_RESULTS, CodecError, Rejected
-from mosaik.machines.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
-from mosaik.machines.protocol.events import EventHistory
-from mosaik.machines.values.copying import detach
-from mosaik.machines.values.result_codec import NO_TYPED_RESULTS, ResultCodec, TypedResults
 from mosaik.primitives.access import Caller
-from mosaik.primitives.calls.adapter import Calls
-from mosaik.primitives.encoding.schema import describe_schema, required_version_of
 from mosaik.primitives.hard_state import LogId
 from mosaik.primitives.ids import Digest
+from mosaik.schema.calls.adapter import Calls
+from mosaik.state_machine.protocol.context import ApplyContext as ApplyContext  # noqa: PLC0414 - exported
+from mosaik.state_machine.protocol.events import EventHistory
+from mosaik.state_machine.values.copying import detach
+from mosaik.state_machine.values.result_codec import NO_TYPED_RESULTS, ResultCodec, TypedResults
 
 C = TypeVar("C")
 Q = TypeVar("Q")

@@ -16,22 +16,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, get_args, get_ori
 
 import msgspec
 
-from mosaik.errors import CodecError
-from mosaik.machines.values.forms import is_foreign, is_left_to_class
-from mosaik.machines.values.keys import has_places
-from mosaik.machines.values.shapes import (
-    ATOMS,
-    PARSED_ZONE,
-    STANDARD,
-    Names,
-    Shape,
-    UnsupportedValue,
-    cached_properties,
-    shape_of,
-)
-from mosaik.machines.values.table import Table
-from mosaik.machines.values.unknown import Unknown
-from mosaik.primitives.encoding.annotations import (
+from mosaik.encoding.annotations import (
     annotations_within,
     class_in,
     is_union,
@@ -39,7 +24,7 @@ from mosaik.primitives.encoding.annotations import (
     unaliased,
     variables_of,
 )
-from mosaik.primitives.encoding.records import (
+from mosaik.encoding.records import (
     FROZEN_DICTS,
     NEVER,
     RecordField,
@@ -49,8 +34,23 @@ from mosaik.primitives.encoding.records import (
     private_fields_of,
     retired_of,
 )
-from mosaik.primitives.encoding.text_classes import text_classes_of
-from mosaik.primitives.encoding.wire_type import allows_extra, validated_class
+from mosaik.encoding.text_classes import text_classes_of
+from mosaik.encoding.wire_type import allows_extra, validated_class
+from mosaik.errors import CodecError
+from mosaik.state_machine.values.forms import is_foreign, is_left_to_class
+from mosaik.state_machine.values.keys import has_places
+from mosaik.state_machine.values.shapes import (
+    ATOMS,
+    PARSED_ZONE,
+    STANDARD,
+    Names,
+    Shape,
+    UnsupportedValue,
+    cached_properties,
+    shape_of,
+)
+from mosaik.state_machine.values.table import Table
+from mosaik.state_machine.values.unknown import Unknown
 
 _STANDARD_NAMES: Final = {shape.cls: name for name, shape in STANDARD.items()}
 _CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset, *FROZEN_DICTS)
@@ -217,7 +217,7 @@ class Layout(NamedTuple):
         added: The fields that the saved parts lack, which get their defaults.
         removed: The saved fields that the class lacks.
         unset: The fields that the writer's class had and its instance lacked. They get any plain default.
-        is_foreign: Whether another kind of class wrote the parts; see `mosaik.machines.values.forms`.
+        is_foreign: Whether another kind of class wrote the parts; see `mosaik.state_machine.values.forms`.
         private: The private attributes of a model that have a default.
     """
 

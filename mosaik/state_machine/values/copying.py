@@ -2,7 +2,7 @@
 
 In another process, the class of a rejection is looked up by name among the `ErrorResult` classes that the
 process has already loaded. A name from a peer or a snapshot therefore imports nothing and selects no other
-kind of class. `mosaik.machines.values.result_codec` encodes rejections with these functions.
+kind of class. `mosaik.state_machine.values.result_codec` encodes rejections with these functions.
 """
 
 from collections.abc import Iterable, Iterator, MappingView, Sequence
@@ -12,9 +12,9 @@ from types import MappingProxyType
 from typing import Any, Final, get_type_hints
 
 from mosaik.errors import ERROR_RESULTS, CodecError, CommandFailed, ErrorResult, Rejected
-from mosaik.machines.values.classes import require_storable
-from mosaik.machines.values.sets import StableFrozenSet, StableSet
-from mosaik.machines.values.shapes import (
+from mosaik.state_machine.values.classes import require_storable
+from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
+from mosaik.state_machine.values.shapes import (
     ATOMS,
     STANDARD,
     Names,

@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 An event is plain MessagePack, with its sets and dicts sorted. A time that would lose its zone there is
-written as text with a note; see `mosaik.primitives.encoding.clocks`. The note also tells a watcher without
+written as text with a note; see `mosaik.encoding.clocks`. The note also tells a watcher without
 a type that the text is a `datetime`.
 
 A watcher of mosaik 0.10 without a type would get that text where it used to get a `datetime`. So a map with
@@ -20,22 +20,22 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.errors import CodecError
-from mosaik.machines.values.shapes import ATOMS, shape_of
-from mosaik.machines.values.table import Table
-from mosaik.machines.values.unknown import decode_event
-from mosaik.primitives.encoding.canonical import container_header, encode_canonical
-from mosaik.primitives.encoding.clocks import (
+from mosaik.encoding.canonical import container_header, encode_canonical
+from mosaik.encoding.clocks import (
     find_note,
     is_changed_by_msgspec,
     read_clock,
     write_clock,
 )
-from mosaik.primitives.encoding.codec import Codec, split_encoded, to_plain
-from mosaik.primitives.encoding.text_classes import is_text_class
-from mosaik.primitives.encoding.text_form import labelled_text
-from mosaik.primitives.encoding.type_info import is_any, type_info, walk
-from mosaik.primitives.encoding.wire_type import extended
+from mosaik.encoding.codec import Codec, split_encoded, to_plain
+from mosaik.encoding.text_classes import is_text_class
+from mosaik.encoding.text_form import labelled_text
+from mosaik.encoding.type_info import is_any, type_info, walk
+from mosaik.encoding.wire_type import extended
+from mosaik.errors import CodecError
+from mosaik.state_machine.values.shapes import ATOMS, shape_of
+from mosaik.state_machine.values.table import Table
+from mosaik.state_machine.values.unknown import decode_event
 
 _CLOCKS: Final = (datetime, time)
 

@@ -27,7 +27,10 @@ from typing import Any, Final
 
 from msgspec import NODEFAULT
 
-from mosaik.machines.values.shapes import (
+from mosaik.encoding.annotations import annotations_within
+from mosaik.encoding.records import fields_of, is_model, is_record
+from mosaik.encoding.wire_type import allows_extra
+from mosaik.state_machine.values.shapes import (
     ATOMS,
     EXTRA,
     FIELDS_SET,
@@ -38,9 +41,6 @@ from mosaik.machines.values.shapes import (
     UnsupportedValue,
     shape_of,
 )
-from mosaik.primitives.encoding.annotations import annotations_within
-from mosaik.primitives.encoding.records import fields_of, is_model, is_record
-from mosaik.primitives.encoding.wire_type import allows_extra
 
 #: The words of a form that are not the names of attributes.
 _ANY_ATTRIBUTE, _ENUM_VALUES = "+extra", "+use_enum_values"

@@ -17,7 +17,7 @@ from operator import is_
 from typing import Any, Final, Literal, get_args
 from uuid import UUID
 
-from mosaik.primitives.encoding.annotations import bare_type, class_in, union_members
+from mosaik.encoding.annotations import bare_type, class_in, union_members
 from mosaik.primitives.ids import Digest, PeerId
 
 #: Ends a text, a whole number or a tuple. It sorts before every kind.

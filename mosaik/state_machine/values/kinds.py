@@ -9,11 +9,11 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple, get_args
 
-from mosaik.machines.values.classes import classes_within, name_of
-from mosaik.machines.values.shapes import ATOMS
-from mosaik.primitives.encoding.annotations import bare_type, class_in, parts_of, union_members
-from mosaik.primitives.encoding.records import fields_of, is_model, is_record
-from mosaik.primitives.encoding.wire_type import validated_class
+from mosaik.encoding.annotations import bare_type, class_in, parts_of, union_members
+from mosaik.encoding.records import fields_of, is_model, is_record
+from mosaik.encoding.wire_type import validated_class
+from mosaik.state_machine.values.classes import classes_within, name_of
+from mosaik.state_machine.values.shapes import ATOMS
 
 
 class _Member(NamedTuple):

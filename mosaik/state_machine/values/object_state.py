@@ -6,7 +6,7 @@ from itertools import chain, repeat
 from operator import is_
 from typing import Any, Final, NamedTuple
 
-from mosaik.machines.values.shapes import (
+from mosaik.state_machine.values.shapes import (
     ATOMS,
     FIELDS_SET,
     Names,

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-The `Writer` and the `Reader` of `mosaik.machines.values.stream` define the tokens. They handle any value, so
+The `Writer` and the `Reader` of `mosaik.state_machine.values.stream` define the tokens. They handle any value, so
 they ask at each part whether it has fields to leave out or to add, and they keep their own stacks. A plan
 holds the answers for one class or header. What remains is a short recursion that gives the same result.
 
@@ -20,9 +20,9 @@ from itertools import islice
 from typing import Any, Final
 
 from mosaik.errors import CodecError
-from mosaik.machines.values.classes import Classes, Layout, has_identity, remember
-from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue
-from mosaik.machines.values.stream import (
+from mosaik.state_machine.values.classes import Classes, Layout, has_identity, remember
+from mosaik.state_machine.values.shapes import ATOMS, Names, Shape, UnsupportedValue
+from mosaik.state_machine.values.stream import (
     Reader,
     is_complete,
     pack,

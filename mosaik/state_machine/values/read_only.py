@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from mosaik.machines.values.copying import copy_value
-from mosaik.machines.values.object_state import states_within
-from mosaik.machines.values.sets import StableFrozenSet, StableSet
-from mosaik.machines.values.shapes import STANDARD, Names, Shape
-from mosaik.machines.values.table import Table
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.object_state import states_within
+from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
+from mosaik.state_machine.values.shapes import STANDARD, Names, Shape
+from mosaik.state_machine.values.table import Table
 
 #: The methods by which any of the containers is modified.
 _WRITES: Final = (

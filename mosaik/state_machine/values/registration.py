@@ -4,11 +4,11 @@ from collections.abc import Callable
 from inspect import isclass
 from typing import Any, TypeVar, cast
 
+from mosaik.encoding.records import FROZEN_DICTS
+from mosaik.encoding.registered import CONVERTERS, Converter
+from mosaik.encoding.text_classes import is_text_class
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.values.shapes import ATOMS, STANDARD, shape_of
-from mosaik.primitives.encoding.records import FROZEN_DICTS
-from mosaik.primitives.encoding.registered import CONVERTERS, Converter
-from mosaik.primitives.encoding.text_classes import is_text_class
+from mosaik.state_machine.values.shapes import ATOMS, STANDARD, shape_of
 
 T = TypeVar("T")
 

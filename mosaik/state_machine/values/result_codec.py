@@ -6,7 +6,7 @@ A retried command must return the same result on every replica, so the session t
 encoded form. The machine's ``result_type`` cannot ensure that. It is often ``Any``, and plain MessagePack
 would then return a struct as a dict and a tuple as a list.
 
-So a result is saved as state is, by `mosaik.machines.values`. An atom is encoded by itself, and any
+So a result is saved as state is, by `mosaik.state_machine.values`. An atom is encoded by itself, and any
 other result as one array of tokens. The classes that can occur are the standard ones, and those that
 appear in the machine's command, query and result types.
 
@@ -30,12 +30,12 @@ from typing import Any, Final, NamedTuple, get_args
 import msgspec
 from msgspec.structs import astuple
 
+from mosaik.encoding.records import fields_of
 from mosaik.errors import ERROR_RESULTS, ErrorResult
-from mosaik.machines.values.classes import Classes
-from mosaik.machines.values.copying import ancestry, declared_types, find_rejection, rebuild
-from mosaik.machines.values.shapes import ATOMS, Names, Shape, UnsupportedValue
-from mosaik.machines.values.stream import Reader, Writer, flat_shape, pack, unpack
-from mosaik.primitives.encoding.records import fields_of
+from mosaik.state_machine.values.classes import Classes
+from mosaik.state_machine.values.copying import ancestry, declared_types, find_rejection, rebuild
+from mosaik.state_machine.values.shapes import ATOMS, Names, Shape, UnsupportedValue
+from mosaik.state_machine.values.stream import Reader, Writer, flat_shape, pack, unpack
 
 #: A larger result is unavailable. It could exceed the size limit of a chunk.
 _MAX_RESULT: Final = 64 * 1024 * 1024

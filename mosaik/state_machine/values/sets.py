@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from mosaik.machines.values.keys import UnsupportedKey, place_of
-from mosaik.primitives.encoding.annotations import class_in
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.annotations import class_in
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.state_machine.values.keys import UnsupportedKey, place_of
 
 _codec: Final[Codec[Any]] = PlainCodec(Any)
 

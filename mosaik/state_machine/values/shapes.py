@@ -28,10 +28,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from mosaik.errors import CodecError
-from mosaik.machines.values.sets import StableFrozenSet, StableSet
-from mosaik.machines.values.table import Table
-from mosaik.primitives.encoding.records import (
+from mosaik.encoding.records import (
     CACHED_HASH,
     FROZEN_DICTS,
     caches_hash,
@@ -40,16 +37,19 @@ from mosaik.primitives.encoding.records import (
     is_model,
     is_object_class,
 )
-from mosaik.primitives.encoding.registered import CONVERTERS
-from mosaik.primitives.encoding.text_classes import (
+from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.text_classes import (
     SECRET,
     from_text,
     is_secret,
     is_text_class,
     to_text,
 )
+from mosaik.errors import CodecError
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.primitives.position import Cursor, Index, Term
+from mosaik.state_machine.values.sets import StableFrozenSet, StableSet
+from mosaik.state_machine.values.table import Table
 
 ATOMS: Final = frozenset((type(None), bool, int, float, str, bytes))
 

@@ -34,12 +34,14 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.msgpack import Ext
 
+from mosaik.encoding.chunks import drain
+from mosaik.encoding.records import fields_of, is_record
 from mosaik.errors import CodecError
-from mosaik.machines.values.classes import ANY_VALUE, Classes, Layout, has_identity
-from mosaik.machines.values.copying import copy_value
-from mosaik.machines.values.forms import class_defaults, convert, in_field_order
-from mosaik.machines.values.object_state import states_within
-from mosaik.machines.values.shapes import (
+from mosaik.state_machine.values.classes import ANY_VALUE, Classes, Layout, has_identity
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.forms import class_defaults, convert, in_field_order
+from mosaik.state_machine.values.object_state import states_within
+from mosaik.state_machine.values.shapes import (
     ATOMS,
     FIELDS_SET,
     PRIVATE,
@@ -49,9 +51,7 @@ from mosaik.machines.values.shapes import (
     UnsupportedValue,
     shape_of,
 )
-from mosaik.machines.values.unknown import Unknown
-from mosaik.primitives.encoding.chunks import drain
-from mosaik.primitives.encoding.records import fields_of, is_record
+from mosaik.state_machine.values.unknown import Unknown
 
 _CHUNK_TOKENS: Final = 1000
 _CHUNK_BYTES: Final = 256 << 10

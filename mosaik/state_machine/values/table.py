@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from sortedcontainers import SortedDict
 
-from mosaik.machines.values.keys import (
+from mosaik.state_machine.values.keys import (
     AFTER,
     END,
     TUPLE,

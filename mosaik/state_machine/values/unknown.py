@@ -14,21 +14,21 @@ from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
-from mosaik.errors import CodecError
-from mosaik.machines.values.shapes import ATOMS, shape_of
-from mosaik.primitives.encoding.annotations import (
+from mosaik.encoding.annotations import (
     annotations_within,
     bare_type,
     bound_fields,
     class_in,
     union_members,
 )
-from mosaik.primitives.encoding.codec import Codec, split_encoded
-from mosaik.primitives.encoding.conversion import enum_values
-from mosaik.primitives.encoding.records import build_model, build_object, is_model, is_record
-from mosaik.primitives.encoding.type_info import Record, cached_by_type, is_positional, type_info
-from mosaik.primitives.encoding.wire_type import allows_extra, extended, extra_type
+from mosaik.encoding.codec import Codec, split_encoded
+from mosaik.encoding.conversion import enum_values
+from mosaik.encoding.records import build_model, build_object, is_model, is_record
+from mosaik.encoding.type_info import Record, cached_by_type, is_positional, type_info
+from mosaik.encoding.wire_type import allows_extra, extended, extra_type
+from mosaik.errors import CodecError
 from mosaik.primitives.ids import Digest
+from mosaik.state_machine.values.shapes import ATOMS, shape_of
 
 
 @dataclass(frozen=True)

@@ -5,8 +5,8 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Corruption, EntryKind, InternalCommand, unseal
 from mosaik.primitives.session_header import command_of
 from mosaik.storage.protocol import Batch, command_type_of

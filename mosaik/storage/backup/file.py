@@ -12,8 +12,8 @@ from mosaik._system.files import open_movable
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._util.gil import sharer_of
 from mosaik._util.loops import io_executor, run_io
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable
-from mosaik.primitives.ids import short
 
 _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 

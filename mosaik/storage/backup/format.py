@@ -54,6 +54,8 @@ from blake3 import blake3
 
 from mosaik._util.loops import run_in_thread
 from mosaik._version import __version__
+from mosaik.encoding.codec import Codec, PlainCodec
+from mosaik.encoding.digest import short
 from mosaik.errors import (
     CodecError,
     CorruptEntry,
@@ -62,7 +64,6 @@ from mosaik.errors import (
     StorageMismatch,
     StorageUnavailable,
 )
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.encryption import (
     BLOCK_SIZE,
     OVERHEAD,
@@ -74,7 +75,6 @@ from mosaik.primitives.encryption import (
 )
 from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
-from mosaik.primitives.ids import short
 from mosaik.primitives.position import Count
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.archive import SnapshotArchive

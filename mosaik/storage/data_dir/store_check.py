@@ -33,6 +33,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from mosaik._system.forks import ForkSafeLock
+from mosaik.encoding.digest import short
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -41,7 +42,6 @@ from mosaik.errors import (
     StorageUnavailable,
     UnexpectedStore,
 )
-from mosaik.primitives.ids import short
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity

@@ -13,8 +13,9 @@ from shlex import quote
 from typing import Final
 
 from mosaik._system.fs import make_directory
+from mosaik.encoding.digest import short
 from mosaik.errors import StorageUnavailable, UnexpectedStore
-from mosaik.primitives.ids import FAMILY_SIZE, short
+from mosaik.primitives.ids import FAMILY_SIZE
 from mosaik.storage.data_dir.manifest import Manifest
 
 

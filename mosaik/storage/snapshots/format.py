@@ -27,8 +27,8 @@ import msgspec
 import zstandard
 from blake3 import blake3
 
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
 
 MAGIC: Final = b"MOSAIKSN"

@@ -10,9 +10,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from mosaik.encoding.digest import short
 from mosaik.errors import CorruptEntry, StorageFull, UnexpectedStore
 from mosaik.primitives.entry import Corruption, Entry
-from mosaik.primitives.ids import short
 from mosaik.primitives.position import MAX_COUNT
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine

@@ -15,10 +15,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from mosaik.encoding.digest import DIGEST_SIZE, short
 from mosaik.errors import CorruptEntry, StorageMismatch, StorageUnavailable
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.hard_state import HardState
-from mosaik.primitives.ids import DIGEST_SIZE, short
 from mosaik.primitives.membership import Timeouts, next_store_id
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.engine import Change, Engine

@@ -11,9 +11,9 @@ import msgspec
 
 from mosaik._system.forks import ForkSafeLock, in_forked_child
 from mosaik._system.holders import Held, this_process
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, StorageClosed, StorageError, StorageLocked
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.store.log import GroupLog
 from mosaik.storage.store.store import EngineStore

@@ -47,8 +47,8 @@ import msgspec
 
 from mosaik._system.sharing import rename_over
 from mosaik._system.syncs import sync_directory, sync_file
+from mosaik.encoding.digest import short
 from mosaik.errors import CorruptEntry, StorageError
-from mosaik.primitives.ids import short
 from mosaik.storage.engine import Engine, HasEpoch
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.crash_recovery import is_complete

@@ -32,6 +32,7 @@ from typing import Any, Final, TypeVar, overload
 from msgspec.structs import replace
 
 from mosaik._system.forks import ForkSafeLock
+from mosaik.encoding.digest import short
 from mosaik.errors import (
     CorruptEntry,
     InvalidBatch,
@@ -48,7 +49,6 @@ from mosaik.errors import (
 from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
-from mosaik.primitives.ids import short
 from mosaik.storage.contract import Description, LogIdentity
 from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, HasEpoch
 from mosaik.storage.store.batch import BatchPlan, plan_batch

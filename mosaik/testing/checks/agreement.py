@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.errors import MosaikError
-from mosaik.machines.protocol.state_machine import StateMachine
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode
 from mosaik.testing.processes.process import RequestFailed

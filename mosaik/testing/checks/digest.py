@@ -26,9 +26,9 @@ from typing import Any, Final, TypeGuard, get_origin
 
 import msgspec
 
-from mosaik.machines.protocol.state_machine import StateMachine
-from mosaik.machines.values.shapes import FIELDS_SET
-from mosaik.primitives.encoding.records import CACHED_HASH, fields_of, is_model
+from mosaik.encoding.records import CACHED_HASH, fields_of, is_model
+from mosaik.state_machine.protocol.state_machine import StateMachine
+from mosaik.state_machine.values.shapes import FIELDS_SET
 
 _SIZE: Final = 8
 _PROTOCOL: Final = 4

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations
 from typing import Any, Final
 
-from mosaik.primitives.encoding.codec import PlainCodec
+from mosaik.encoding.codec import PlainCodec
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.session_header import SessionOp
 from mosaik.testing.offline import StoredLog

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import Rejected
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
-from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.position import Cursor
+from mosaik.state_machine.protocol.isolation import Isolation
+from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of
 from mosaik.testing.checks.digest import digest_with_opaque, parts_of
 
 _Machine: TypeAlias = StateMachine[Any, Any, Any]

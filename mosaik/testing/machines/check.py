@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.base import Machine
-from mosaik.machines.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.calls import Command, Query
 
 M = TypeVar("M", bound=Machine)
 

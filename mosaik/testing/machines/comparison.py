@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from mosaik._system.forks import call_in_fork
 from mosaik.machines.machine.evaluation.runner import Runner
-from mosaik.machines.protocol.calls import Query
+from mosaik.state_machine.protocol.calls import Query
 from mosaik.testing.harness import MachineHarness
 from mosaik.testing.machines.leaves import leaves_of, unordered_leaves
 from mosaik.testing.machines.real_dicts import REMEDY, ROUNDS, real_dicts

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from mosaik.machines.values.shapes import ATOMS, UnsupportedValue, shape_of
+from mosaik.state_machine.values.shapes import ATOMS, UnsupportedValue, shape_of
 from mosaik.testing.checks.digest import digest_of
 
 #: The positions of the parts that lead from a value to one of its leaves.

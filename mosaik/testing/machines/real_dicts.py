@@ -12,7 +12,7 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.views.mappings import DictView
-from mosaik.machines.protocol.calls import preview
+from mosaik.state_machine.protocol.calls import preview
 from mosaik.testing.machines.leaves import leaves_of, unordered_leaves
 
 #: How often a difference must repeat. A tossed coin would pass for one in a million tries.

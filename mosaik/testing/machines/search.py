@@ -29,13 +29,13 @@ from hypothesis.errors import Flaky, HypothesisException
 
 from mosaik._system.cpu_timer import cpu_timer
 from mosaik._system.forks import call_in_fork
+from mosaik.encoding.annotations import class_in, union_members
+from mosaik.encoding.codec import Codec
 from mosaik.errors import MosaikError, Rejected
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.machines.protocol.calls import Command, Query
-from mosaik.machines.protocol.state_machine import StateMachine
-from mosaik.primitives.encoding.annotations import class_in, union_members
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import InternalCommand
+from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.testing.harness import MachineHarness
 from mosaik.testing.machines.comparison import FORK_SECONDS, Comparison, Difference
 from mosaik.testing.machines.values import Source, Values

@@ -17,10 +17,10 @@ from typing import Annotated, Any, Final, NotRequired, Required, get_args, get_o
 
 from hypothesis import strategies as st
 
-from mosaik.primitives.encoding.annotations import bound_fields, union_members
-from mosaik.primitives.encoding.records import fields_of, is_model, is_record
-from mosaik.primitives.encoding.text_classes import from_text, text_classes_of
-from mosaik.primitives.encoding.wire_type import validated_class
+from mosaik.encoding.annotations import bound_fields, union_members
+from mosaik.encoding.records import fields_of, is_model, is_record
+from mosaik.encoding.text_classes import from_text, text_classes_of
+from mosaik.encoding.wire_type import validated_class
 from mosaik.primitives.ids import Digest
 
 #: The most earlier values to keep of each class.

@@ -18,18 +18,18 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from mosaik._system.ports import free_ports
 from mosaik._system.processes import Signals
 from mosaik._util.loops import run_together
 from mosaik.client import Client
 from mosaik.errors import ConfigError
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.key import GroupKey
-from mosaik.machines.protocol.factory import create_machine
 from mosaik.primitives.ids import PeerId
+from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.storage.url import is_memory_url
 from mosaik.testing.checks.agreement import ReplicasDiffer, note_difference
 from mosaik.testing.offline import StoredLog, read_log
-from mosaik.testing.ports import free_ports
 from mosaik.testing.processes.node import DEFAULT_TIMEOUT, ClusterNode, NodeDisk
 from mosaik.testing.processes.process import NotRunning
 from mosaik.testing.processes.proxy import (

@@ -11,8 +11,8 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from mosaik._system.processes import Signals
+from mosaik.encoding.codec import to_json
 from mosaik.errors import ERROR_RESULTS, ConfigError
-from mosaik.primitives.encoding.codec import to_json
 from mosaik.primitives.ids import PeerId
 from mosaik.testing.faults import (
     MAX_DELAY,

@@ -3,9 +3,9 @@
 from typing import Any, Final
 
 from mosaik.errors import ERROR_RESULTS, CodecError, ErrorResult
-from mosaik.machines.protocol.factory import create_machine
-from mosaik.machines.protocol.state_machine import result_codec_of
-from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
+from mosaik.state_machine.protocol.factory import create_machine
+from mosaik.state_machine.protocol.state_machine import result_codec_of
+from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 
 
 class ResultReader:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from mosaik._system.ports import free_ports
 from mosaik.errors import ConfigError
-from mosaik.testing.ports import free_ports
 from mosaik.testing.servers.server import DatabaseServer, wait_until_ready
 
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from mosaik._system.ports import free_ports
 from mosaik._system.prctl import IS_LINUX, PARENT_DEATH_SIGNAL, prctl
 from mosaik._system.users import is_root
 from mosaik.errors import ConfigError
-from mosaik.testing.ports import free_ports
 from mosaik.testing.servers.container import ContainerServer
 from mosaik.testing.servers.server import START_TIMEOUT, DatabaseServer, wait_until_ready
 

@@ -8,11 +8,11 @@ from hashlib import blake2s
 from pathlib import Path
 from typing import Any, Final, Self
 
+from mosaik._system.ports import free_ports
 from mosaik._system.processes import Signals
 from mosaik.errors import ConfigError
 from mosaik.storage import AsyncStorage, Description, Storage, Store
 from mosaik.storage.adapter.plugin import class_url
-from mosaik.testing.ports import free_ports
 from mosaik.testing.storage.worker.launcher import Launcher, Place
 
 #: The peer id with which the kit opens stores.

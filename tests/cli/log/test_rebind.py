@@ -11,11 +11,11 @@ import pytest
 
 from mosaik._system.paths import to_url_path
 from mosaik.cli import main
+from mosaik.encoding.codec import Codec
 from mosaik.errors import StorageMismatch
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import Counter
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.storage import LogIdentity, list_backends, open_storage
 from mosaik.storage.data_dir.manifest import Manifest

@@ -28,7 +28,7 @@ from tests.golden.previous_release.machines import Currency, Ledger, Payment
 from tests.golden.previous_release.upgrade import upgrade
 from tests.groups.upgrades.shop import EDITS, SOURCE
 from tests.platforms import needs_posix
-from tests.primitives.calls.support import IMPORTS, release
+from tests.schema.calls.support import IMPORTS, release
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_posix("env")]

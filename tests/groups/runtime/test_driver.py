@@ -22,6 +22,7 @@ from mosaik.consensus import (
     ReadRequest,
     View,
 )
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
 from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
@@ -39,7 +40,6 @@ from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
 from mosaik.machines import Counter
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from mosaik.primitives.hard_state import WriteBatch
 from mosaik.primitives.ids import PeerId

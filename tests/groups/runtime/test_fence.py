@@ -20,7 +20,7 @@ from mosaik.admin.restore import restore_store
 from mosaik.collections import Dict
 from mosaik.groups.runtime.snapshots import digests
 from mosaik.machines import Counter, StateMachine
-from mosaik.machines.protocol.events import EventRequest
+from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backup.format import check_backup
 from mosaik.transport.memory import MemoryHub
 from tests.etcd.support import Failed, connect, members

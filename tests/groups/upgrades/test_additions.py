@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from mosaik.consensus.membership import bootstrap
+from mosaik.encoding.codec import PlainCodec
 from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups.runtime.machine.versions import activation
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_record
-from mosaik.primitives.encoding.codec import PlainCodec
 from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, revision_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, method, release, version

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from mosaik.errors import GroupMismatch, GroupTerminated
-from mosaik.machines.protocol.state_machine import Internals
+from mosaik.state_machine.protocol.state_machine import Internals
 from tests.groups.upgrades.support import (
     V1,
     V2,

@@ -16,9 +16,9 @@ import pytest
 
 from mosaik import Machine, Since, Unknown, command, query
 from mosaik.coordination import watch
+from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import CodecError, ConfigError, GroupMismatch, VersionNotInForce
-from mosaik.machines.values.unknown import decode_event, mark_literals
-from mosaik.primitives.encoding.schema import describe_schema, required_version_of
+from mosaik.state_machine.values.unknown import decode_event, mark_literals
 from mosaik.testing import MachineHarness
 from tests.client.member import member
 from tests.groups.upgrades.support import Nodes

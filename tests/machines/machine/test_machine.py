@@ -21,9 +21,9 @@ import pytest
 
 import mosaik
 from mosaik import Machine, Rejected, Since, command, query
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
-from mosaik.machines.protocol.state_machine import internals_of
-from mosaik.primitives.encoding.codec import Codec
+from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.testing import MachineHarness
 
 

@@ -9,7 +9,7 @@ import pytest
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
-from mosaik.machines.protocol.error_site import ErrorSite
+from mosaik.state_machine.protocol.error_site import ErrorSite
 from tests.planting import Change, edits, replaces, returns
 from tests.processes.tasks import machine
 

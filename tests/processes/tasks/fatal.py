@@ -6,7 +6,7 @@ from typing import Final
 
 from mosaik import Machine, TaskRun, command, query, task
 from mosaik.machines.machine.tasks.store import SUSPECT_RUNS
-from mosaik.machines.protocol.calls import Command
+from mosaik.state_machine.protocol.calls import Command
 
 EXIT_STATUS: Final = 42
 

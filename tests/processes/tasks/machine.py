@@ -8,7 +8,7 @@ from http.client import HTTPConnection
 from typing import Final, Literal, NamedTuple
 
 from mosaik import Machine, Rejected, TaskRun, command, query, task
-from mosaik.machines.protocol.calls import Command
+from mosaik.state_machine.protocol.calls import Command
 
 Ending = Literal["return", "reject", "raise"]
 

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from mosaik import Client, Operator
 from mosaik.errors import CommandFailed, Rejected
-from mosaik.machines.protocol.calls import Query
+from mosaik.state_machine.protocol.calls import Query
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed
 from tests.processes.support.kills import FAST
 from tests.processes.support.leader_faults import LEADER_FAULTS, failed_leader

@@ -6,13 +6,13 @@ import pytest
 
 from mosaik.errors import CodecError
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
-from mosaik.machines.protocol.state_machine import internals_of
-from mosaik.primitives.calls.adapter import Adapter, Calls
-from mosaik.primitives.calls.compare import command_names, compare_calls
-from mosaik.primitives.calls.defaults import call_defaults, omissible_defaults
-from mosaik.primitives.calls.editor import Lacking
-from mosaik.primitives.schema_change import SchemaChange, Verdict
-from tests.primitives.calls.support import release
+from mosaik.schema.calls.adapter import Adapter, Calls
+from mosaik.schema.calls.compare import command_names, compare_calls
+from mosaik.schema.calls.defaults import call_defaults, omissible_defaults
+from mosaik.schema.calls.editor import Lacking
+from mosaik.schema.change import SchemaChange, Verdict
+from mosaik.state_machine.protocol.state_machine import internals_of
+from tests.schema.calls.support import release
 
 SOURCE = """
 class Kind(enum.Enum):

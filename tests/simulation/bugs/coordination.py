@@ -18,8 +18,8 @@ from mosaik.groups.clients.wire import Kind, Replies
 from mosaik.groups.runtime.machine.replay.clock import LeaderClock
 from mosaik.machines.key_value.leases import LeaseTable
 from mosaik.machines.key_value.results import LeaseRecord
-from mosaik.machines.protocol.events import EventHistory, EventPage, EventRequest
-from mosaik.machines.protocol.state_machine import Timers
+from mosaik.state_machine.protocol.events import EventHistory, EventPage, EventRequest
+from mosaik.state_machine.protocol.state_machine import Timers
 from tests.simulation import NetworkQuality, Property, Scenario
 from tests.simulation.bugs.bug import bug
 

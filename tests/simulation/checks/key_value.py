@@ -17,8 +17,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from mosaik.machines.protocol.events import Event, EventHistory, EventRequest
 from mosaik.primitives.position import Cursor
+from mosaik.state_machine.protocol.events import Event, EventHistory, EventRequest
 from tests.simulation.checks.violation import Property
 
 __all__ = ["HISTORY_EVENTS", "Holding", "KeyValueRecord"]

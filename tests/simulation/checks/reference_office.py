@@ -19,12 +19,12 @@ import msgspec
 
 from mosaik.consensus import advance_metadata, starts_cluster
 from mosaik.primitives.access import access_codec
-from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import Entry, EntryKind
 from mosaik.primitives.hard_state import SnapshotMetadata
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionOp, caller_of, split_effects, unwrap
+from mosaik.schema.calls.names import NAME_FIELD
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.reference_map import ReferenceSessions
 from tests.simulation.checks.reference_tasks import ReferenceTasks

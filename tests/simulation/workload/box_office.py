@@ -33,9 +33,9 @@ from mosaik.groups import Consistency, Group
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.tasks.commands import RetryTasks
 from mosaik.machines.machine.tasks.store import TaskStore
-from mosaik.machines.protocol.events import EventRequest
 from mosaik.primitives.access import Access
 from mosaik.primitives.position import Applied
+from mosaik.state_machine.protocol.events import EventRequest
 from tests.simulation.checks import Property
 from tests.simulation.checks.reference_office import (
     REFUSED,

@@ -41,8 +41,8 @@ from mosaik.machines.key_value import (
     Renew,
     Transaction,
 )
-from mosaik.machines.protocol.events import EventPage, EventRequest, Follower
 from mosaik.primitives.position import Applied, Cursor
+from mosaik.state_machine.protocol.events import EventPage, EventRequest, Follower
 from mosaik.testing.linearizability import History, Vacuous, check_linearizable
 from tests.simulation.checks import Property
 from tests.simulation.checks.key_value import Holding

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.machines import ApplyContext, Map
-from mosaik.machines.protocol.state_machine import Internals
+from mosaik.state_machine.protocol.state_machine import Internals
 from tests.simulation.checks.results import ContextSummary
 from tests.simulation.checks.versions import required_version
 

@@ -24,7 +24,7 @@ from mosaik.groups.clients import lanes
 from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.log import open as log_open
 from mosaik.groups.runtime.snapshots import download
-from mosaik.machines.protocol import error_site
+from mosaik.state_machine.protocol import error_site
 from mosaik.storage import writer
 from mosaik.storage.store.format import watermark
 from mosaik.storage.store.pool import Store

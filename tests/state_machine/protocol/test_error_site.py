@@ -13,7 +13,7 @@ from mosaik.errors import CodecError, MosaikError, RemoteTraceback, TimeLimitExc
 from mosaik.groups import TaskReport
 from mosaik.machines import Counter
 from mosaik.machines.machine.tasks import lifecycle
-from mosaik.machines.protocol.error_site import MAX_FRAMES_BYTES, format_frames
+from mosaik.state_machine.protocol.error_site import MAX_FRAMES_BYTES, format_frames
 from tests.client.member import KEY, Member, member
 
 OPS = KEY.issue("ops", role="operator")

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from mosaik.errors import ConfigError
-from mosaik.machines.protocol.factory import create_machine
+from mosaik.state_machine.protocol.factory import create_machine
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ import pytest
 from mosaik.errors import Compacted, ConfigError
 from mosaik.machines import KeyValue
 from mosaik.machines.key_value import Delete, Put, Range, SetHistory, Transaction, reads
-from mosaik.machines.protocol import holds
-from mosaik.machines.protocol.events import EventHistory, EventRequest, size_of
-from mosaik.machines.protocol.holds import Holds, Scope
-from mosaik.machines.protocol.keys import sort_key
+from mosaik.state_machine.protocol import holds
+from mosaik.state_machine.protocol.events import EventHistory, EventRequest, size_of
+from mosaik.state_machine.protocol.holds import Holds, Scope
+from mosaik.state_machine.protocol.keys import sort_key
 from tests.machines.test_key_value import apply, query
 from tests.machines.test_key_value_ranges import KEYS, refusal, restored
 

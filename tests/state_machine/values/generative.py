@@ -24,10 +24,10 @@ from zoneinfo import ZoneInfo
 
 from mosaik import Machine, command
 from mosaik.machines import ApplyContext
-from mosaik.machines.values import stream
 from mosaik.primitives.position import Cursor
-from tests.machines.values import everyday
-from tests.machines.values.everyday import MUTABLE_RECORDS, Declared, describe
+from mosaik.state_machine.values import stream
+from tests.state_machine.values import everyday
+from tests.state_machine.values.everyday import MUTABLE_RECORDS, Declared, describe
 
 COMMANDS: Final = 16
 _CONTEXT: Final = ApplyContext(Cursor(1, 1), 0, bytes(32))

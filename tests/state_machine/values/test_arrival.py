@@ -25,19 +25,19 @@ from typing_extensions import TypedDict
 
 from mosaik import Machine, Since, command, query
 from mosaik.coordination import watch
+from mosaik.encoding import clocks
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.declared_types import require_round_trip
+from mosaik.encoding.records import FROZEN_DICTS
+from mosaik.encoding.registered import CONVERTERS
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines import register_type
-from mosaik.machines.values.event_codec import EventDecoder, encode_event_value
-from mosaik.machines.values.shapes import shape_of
-from mosaik.primitives.encoding import clocks
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.declared_types import require_round_trip
-from mosaik.primitives.encoding.records import FROZEN_DICTS
-from mosaik.primitives.encoding.registered import CONVERTERS
+from mosaik.state_machine.values.event_codec import EventDecoder, encode_event_value
+from mosaik.state_machine.values.shapes import shape_of
 from mosaik.testing import MachineHarness, check_machine
 from tests.client.member import member
-from tests.machines.values.bookings import BERLIN, OFFSET, REPEATED, Calendar, Slot
+from tests.state_machine.values.bookings import BERLIN, OFFSET, REPEATED, Calendar, Slot
 
 ID: Final = UUID(int=7)
 

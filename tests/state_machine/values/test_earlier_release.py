@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
-from mosaik.machines.protocol.state_machine import internals_of
-from mosaik.machines.values.event_codec import encode_event_value
-from tests.machines.values.bookings import COMMANDS, OFFSET, REPEATED, Calendar, Slot
+from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.state_machine.values.event_codec import encode_event_value
+from tests.state_machine.values.bookings import COMMANDS, OFFSET, REPEATED, Calendar, Slot
 
 KEY_HASH: Final = "5cbcb0cee824b91866cd67f57a6643dd"
 FINGERPRINTS: Final = {

@@ -23,11 +23,11 @@ import pytest
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.base import runner_of
-from mosaik.machines.values.copying import copy_value, detach
-from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.state_machine.values.copying import copy_value, detach
+from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
 from tests.machines.machine.test_declared_state import digest
-from tests.machines.values.everyday import Declared, Node, Plan, Price, Stock, Ticket, describe
+from tests.state_machine.values.everyday import Declared, Node, Plan, Price, Stock, Ticket, describe
 
 
 def machine_with(of: Any, default: Any) -> Any:

@@ -21,10 +21,10 @@ from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines.machine.cells import CellCodec, header_id
-from mosaik.machines.protocol.state_machine import result_codec_of
-from mosaik.machines.values.classes import Classes, require_storable_state
-from mosaik.machines.values.forms import describe_form, find_obstacle
-from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.state_machine.protocol.state_machine import result_codec_of
+from mosaik.state_machine.values.classes import Classes, require_storable_state
+from mosaik.state_machine.values.forms import describe_form, find_obstacle
+from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
 
 T = TypeVar("T")

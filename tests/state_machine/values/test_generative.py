@@ -7,9 +7,9 @@ from typing import Final
 
 import pytest
 
-from mosaik.machines.values import copying, shapes, stream
-from tests.machines.values.generative import check_example
+from mosaik.state_machine.values import copying, shapes, stream
 from tests.planting import Change, edits
+from tests.state_machine.values.generative import check_example
 
 EXAMPLES: Final = 100
 

@@ -7,9 +7,9 @@ from typing import Any, Literal, TypedDict
 
 import pytest
 
-from mosaik.machines.values.kinds import find_kind, kinds_within
-from mosaik.machines.values.sets import StableSet
-from mosaik.machines.values.table import Table
+from mosaik.state_machine.values.kinds import find_kind, kinds_within
+from mosaik.state_machine.values.sets import StableSet
+from mosaik.state_machine.values.table import Table
 
 
 @dataclass

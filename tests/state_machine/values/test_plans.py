@@ -18,11 +18,11 @@ import pytest
 
 from mosaik.errors import CodecError, TimeLimitExceeded
 from mosaik.machines.machine import cells
-from mosaik.machines.values import plans, shapes, stream
-from mosaik.machines.values.classes import ANY_VALUE, Classes
-from tests.machines.values import generative
-from tests.machines.values.everyday import Declared, Node, Plan, Point, Price, describe
+from mosaik.state_machine.values import plans, shapes, stream
+from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from tests.planting import Change, edits
+from tests.state_machine.values import generative
+from tests.state_machine.values.everyday import Declared, Node, Plan, Point, Price, describe
 
 
 @dataclass

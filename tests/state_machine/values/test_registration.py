@@ -11,9 +11,9 @@ from numpy.typing import NDArray
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.coordination import watch
+from mosaik.encoding.codec import decode_json
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines import register_type
-from mosaik.primitives.encoding.codec import decode_json
 from mosaik.testing import MachineHarness
 from tests.client.member import member
 

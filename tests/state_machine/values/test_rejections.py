@@ -17,7 +17,7 @@ from mosaik import (
     Rejected,
     query,
 )
-from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.machines.machine.test_machine import Booking, Guest, Seats, Taken
 
 KEY = GroupKey.generate()

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mosaik.machines.values import segmented_dict
-from mosaik.machines.values.segmented_dict import SegmentedDict
+from mosaik.state_machine.values import segmented_dict
+from mosaik.state_machine.values.segmented_dict import SegmentedDict
 from mosaik.testing.checks.digest import digest_with_opaque
 
 OPERATIONS = st.sampled_from([*["put"] * 8, *["remove"] * 4, "view", "view", "append", "clear"])

@@ -16,9 +16,9 @@ import pytest
 
 from mosaik import Machine, Table
 from mosaik.errors import ConfigError
-from mosaik.machines.values.keys import place_of, table_place_of
+from mosaik.state_machine.values.keys import place_of, table_place_of
 from tests.machines.machine.evaluation.replicas import Replicas
-from tests.machines.values.everyday import Plan
+from tests.state_machine.values.everyday import Plan
 
 TEXTS: Final = ["", "\0", "a", "a\0", "a\0b", "a\1", "ab", "é", "\udc80", "\U0010ffff"]
 KEYS: Final[dict[str, list[Any]]] = {

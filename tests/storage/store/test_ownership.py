@@ -8,13 +8,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from mosaik.encoding.digest import short
 from mosaik.errors import (
     CorruptEntry,
     StorageFull,
     StorageMismatch,
     StorageUnavailable,
 )
-from mosaik.primitives.ids import short
 from mosaik.storage import open_storage
 from mosaik.storage.store import catalog, ownership
 from mosaik.storage.store.format import metadata

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from mosaik.encoding.codec import Codec
 from mosaik.machines import Map
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal, unseal
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.testing import (

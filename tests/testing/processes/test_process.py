@@ -194,7 +194,7 @@ def test_free_ports_are_distinct_and_not_ephemeral() -> None:
 @pytest.mark.slow
 def test_free_ports_of_two_processes_never_coincide() -> None:
     own = set(free_ports(150))
-    program = "from mosaik.testing.ports import free_ports; print(*free_ports(150))"
+    program = "from mosaik._system.ports import free_ports; print(*free_ports(150))"
     other = subprocess.check_output([sys.executable, "-c", program])
     assert own.isdisjoint(map(int, other.split()))
 

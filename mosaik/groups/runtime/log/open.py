@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from mosaik.consensus import RecoveredState
+from mosaik.encoding.codec import Codec
 from mosaik.errors import (
     ConfigError,
     CorruptEntry,
@@ -26,12 +27,11 @@ from mosaik.groups._host import HostNode
 from mosaik.groups.config import GroupConfig
 from mosaik.groups.runtime.log.repair_fetch import EntriesCallback
 from mosaik.groups.runtime.log.storage_choice import StorageChoice, require_durable_identity
-from mosaik.machines.protocol.state_machine import StateMachine
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.encryption import using_keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import LogId, WriteBatch
 from mosaik.primitives.membership import configuration_codec
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage import (
     Capability,
     Description,

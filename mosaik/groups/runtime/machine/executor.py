@@ -16,7 +16,6 @@ from typing import Any
 from mosaik.errors import ApplyError, CodecError, VersionNotInForce
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.machines.protocol.state_machine import ApplyContext
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import (
@@ -29,6 +28,7 @@ from mosaik.primitives.session_header import (
     stamp_of,
     unwrap,
 )
+from mosaik.state_machine.protocol.state_machine import ApplyContext
 
 
 class Executor(ABC):

@@ -12,8 +12,8 @@ from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.port import CorePort
-from mosaik.machines.protocol.context import ApplyContext
-from mosaik.machines.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.state_machine import internals_of
 
 
 class _Requests(Protocol):

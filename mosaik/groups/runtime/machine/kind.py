@@ -25,7 +25,7 @@ from mosaik.errors import ApplyError
 from mosaik.groups.runtime.machine.apply import Applier, ReplicaParts
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.port import CorePort, Reply
-from mosaik.machines.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.context import ApplyContext
 
 #: Submits a command as a caller on this node would. It raises `Offline`.
 Propose = Callable[[Any], asyncio.Future[Any]]

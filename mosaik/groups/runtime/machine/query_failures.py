@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import Final
 
 from mosaik.groups.runtime.port import CorePort
-from mosaik.machines.protocol.calls import name_of
-from mosaik.machines.protocol.error_site import is_unexpected
+from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.error_site import is_unexpected
 
 log = logging.getLogger("mosaik.groups")
 

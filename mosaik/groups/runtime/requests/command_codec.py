@@ -7,14 +7,10 @@ from typing import Any, Final
 import msgspec
 from blake3 import blake3
 
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.depth import MAX_NESTING, is_too_deep
+from mosaik.encoding.type_info import bounded_structs, has_bounded_depth
 from mosaik.errors import CodecError, FrameTooLarge, InvalidIdempotencyKey
-from mosaik.machines.protocol.calls import Command, preview
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
-from mosaik.primitives.calls.adapter import fingerprint_of
-from mosaik.primitives.calls.names import NO_NAME, name_in
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.depth import MAX_NESTING, is_too_deep
-from mosaik.primitives.encoding.type_info import bounded_structs, has_bounded_depth
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import (
     KEY_SIZE,
@@ -24,6 +20,10 @@ from mosaik.primitives.session_header import (
     require_no_effects,
     unwrap,
 )
+from mosaik.schema.calls.adapter import fingerprint_of
+from mosaik.schema.calls.names import NO_NAME, name_in
+from mosaik.state_machine.protocol.calls import Command, preview
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 _MAX_COMMAND: Final = MAX_ENTRY_SIZE - HEADER_SIZE - SESSION_OVERHEAD
 _MAX_KEY: Final = 1024

@@ -9,9 +9,9 @@ from mosaik.errors import CodecError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import Forward, ForwardAccepted, ForwardRefused
 from mosaik.groups.runtime.port import CorePort, LeaderTerm, Reply
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
-from mosaik.primitives.calls.adapter import Adapter
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.adapter import Adapter
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 #: Commands to append in one turn of the event loop, so that encoding the entries does not stall it.
 _COMMANDS_PER_TURN: Final = 512

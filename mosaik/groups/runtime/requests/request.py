@@ -31,8 +31,8 @@ from mosaik.errors import (
 from mosaik.groups.encoded_result import EncodedResult
 from mosaik.groups.results import Pending, resolve_batch
 from mosaik.groups.runtime.activity import Counters
-from mosaik.machines.values.shapes import ATOMS
 from mosaik.primitives.position import Index, IndexRange, applied_from
+from mosaik.state_machine.values.shapes import ATOMS
 
 #: The most commands in a batch. A leader can append this many in one turn without stalling its loop.
 MAX_BATCH_COMMANDS: Final = 512

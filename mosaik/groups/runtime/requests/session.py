@@ -30,8 +30,8 @@ from mosaik.groups.runtime.machine.idempotency import KeysFull
 from mosaik.groups.runtime.machine.session_table import CachedResult, SessionTable, Skipped
 from mosaik.groups.runtime.requests.request import Outcomes, Request
 from mosaik.groups.tracing import TraceTable, numbers_of
-from mosaik.machines.values.result_codec import UnavailableResult
 from mosaik.primitives.session_header import SessionId, stamp
+from mosaik.state_machine.values.result_codec import UnavailableResult
 
 #: Seconds between a failure and the next attempt, and the precision of deadlines.
 _TICK: Final = 0.02

@@ -27,13 +27,13 @@ from typing import Any, Final, NamedTuple
 
 from mosaik._util.loops import run_in_thread, run_to_completion, start_in_thread
 from mosaik._util.threads import LastingExecutor
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
-from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import Hasher, internals_of
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import SnapshotRef
+from mosaik.state_machine.protocol.isolation import Isolation
+from mosaik.state_machine.protocol.state_machine import Hasher, internals_of
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import BLOCK_SIZE
 

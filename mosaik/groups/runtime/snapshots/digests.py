@@ -34,13 +34,14 @@ from blake3 import blake3
 
 from mosaik._version import __version__
 from mosaik.consensus import View
+from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import SnapshotPoint, StateDigest
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.machines.protocol.state_machine import Hasher, StateMachine, internals_of
 from mosaik.primitives.hard_state import LogId
-from mosaik.primitives.ids import DIGEST_SIZE, Digest, PeerId
+from mosaik.primitives.ids import Digest, PeerId
+from mosaik.state_machine.protocol.state_machine import Hasher, StateMachine, internals_of
 
 log = logging.getLogger("mosaik.groups")
 

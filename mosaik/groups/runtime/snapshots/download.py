@@ -21,6 +21,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing, suppress
 from typing import Final
 
+from mosaik.encoding.digest import short
 from mosaik.errors import InvalidSnapshot, ProtocolViolation, SnapshotUnavailable
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.wire import (
@@ -32,7 +33,6 @@ from mosaik.groups.bonds.wire import (
     SnapshotRequest,
 )
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.ids import short
 
 log = logging.getLogger("mosaik.groups")
 

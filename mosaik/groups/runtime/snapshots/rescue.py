@@ -21,12 +21,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from mosaik._util.loops import run_in_thread
+from mosaik.encoding.digest import short
 from mosaik.errors import ClusterLost, CorruptEntry, UnexpectedStore
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.snapshots.contents import Capture
 from mosaik.groups.runtime.snapshots.store_choice import why_no_snapshots
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.ids import short
 from mosaik.storage import GroupLog
 from mosaik.storage.backup.file import write_backup
 from mosaik.storage.backup.format import (

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
-from mosaik.machines.protocol.state_machine import StateMachine
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.snapshots import SnapshotStore, open_snapshot_store
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from mosaik.storage.url import is_memory_url

@@ -24,6 +24,7 @@ from typing import Final
 
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import View
+from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, MosaikError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.wire import (
@@ -42,7 +43,6 @@ from mosaik.groups.runtime.snapshots.inventory import index_of
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.upload import Uploader
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.ids import short
 
 log = logging.getLogger("mosaik.groups")
 

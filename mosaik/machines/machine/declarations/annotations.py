@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
 
+from mosaik.encoding.annotations import class_in, substituted
+from mosaik.encoding.declared_types import require_round_trip
 from mosaik.errors import CodecError, ConfigError
-from mosaik.primitives.encoding.annotations import class_in, substituted
-from mosaik.primitives.encoding.declared_types import require_round_trip
 
 #: The global and local names at each machine's class statement.
 _scopes: Final = WeakKeyDictionary[type, tuple[dict[str, Any], dict[str, Any]]]()

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from mosaik.primitives.encoding.records import RecordField
+from mosaik.encoding.records import RecordField
 
 
 class Defaults(NamedTuple):

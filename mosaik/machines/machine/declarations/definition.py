@@ -12,6 +12,11 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
+from mosaik.encoding.annotations import annotations_within, class_in, substituted
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.depth import is_too_deep
+from mosaik.encoding.records import NEVER, is_record, retired_of
+from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import (
     bind_variables,
@@ -24,24 +29,19 @@ from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
 from mosaik.machines.machine.declarations.tasks import TaskMethod
 from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
-from mosaik.machines.protocol.calls import Command, Query, describe_misuse, preview
-from mosaik.machines.values.classes import (
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.adapter import Calls
+from mosaik.schema.calls.compare import command_names, compare_calls
+from mosaik.schema.calls.defaults import call_defaults
+from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
+from mosaik.schema.change import describe_refusals
+from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
+from mosaik.state_machine.values.classes import (
     require_storable_state,
 )
-from mosaik.machines.values.kinds import key_bases, kinds_within, numbers_within
-from mosaik.machines.values.sets import stable_set_type
-from mosaik.machines.values.table import Table
-from mosaik.primitives.calls.adapter import Calls
-from mosaik.primitives.calls.compare import command_names, compare_calls
-from mosaik.primitives.calls.defaults import call_defaults
-from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX
-from mosaik.primitives.encoding.annotations import annotations_within, class_in, substituted
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.depth import is_too_deep
-from mosaik.primitives.encoding.records import NEVER, is_record, retired_of
-from mosaik.primitives.encoding.schema import describe_schema, required_version_of
-from mosaik.primitives.machine_record import MachineRecord
-from mosaik.primitives.schema_change import describe_refusals
+from mosaik.state_machine.values.kinds import key_bases, kinds_within, numbers_within
+from mosaik.state_machine.values.sets import stable_set_type
+from mosaik.state_machine.values.table import Table
 
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 #: The limit for the call of a task, and for the command that it returns.

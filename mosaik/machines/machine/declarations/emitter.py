@@ -9,8 +9,8 @@ from itertools import chain
 from typing import Final
 
 from mosaik.errors import CodecError
-from mosaik.machines.protocol.events import EventHistory
-from mosaik.machines.values.event_codec import encode_event_value
+from mosaik.state_machine.protocol.events import EventHistory
+from mosaik.state_machine.values.event_codec import encode_event_value
 
 _MARK: Final = b"\0events"
 

@@ -25,9 +25,9 @@ from types import (
 )
 from typing import Any, Final
 
+from mosaik.encoding.records import is_model
 from mosaik.errors import ConfigError
-from mosaik.machines.values.shapes import cached_properties
-from mosaik.primitives.encoding.records import is_model
+from mosaik.state_machine.values.shapes import cached_properties
 
 #: The classes whose instances need no further look, by top-level package. Names spare the imports.
 _KNOWN: Final = {

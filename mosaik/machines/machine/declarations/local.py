@@ -3,9 +3,9 @@
 import re
 from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar, get_args, get_origin
 
+from mosaik.encoding.annotations import union_members
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import evaluate
-from mosaik.primitives.encoding.annotations import union_members
 
 T = TypeVar("T")
 

@@ -23,15 +23,15 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVa
 
 import msgspec
 
+from mosaik.encoding.annotations import variables_of
+from mosaik.encoding.records import NEVER, since_of
+from mosaik.encoding.wire_type import extended
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import evaluate, require_supported
-from mosaik.machines.protocol.calls import Command, Query
-from mosaik.machines.values.classes import require_storable
-from mosaik.machines.values.copying import copy_value
-from mosaik.primitives.calls.names import NAME_FIELD
-from mosaik.primitives.encoding.annotations import variables_of
-from mosaik.primitives.encoding.records import NEVER, since_of
-from mosaik.primitives.encoding.wire_type import extended
+from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.state_machine.protocol.calls import Command, Query
+from mosaik.state_machine.values.classes import require_storable
+from mosaik.state_machine.values.copying import copy_value
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -25,11 +25,11 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
-from mosaik.machines.values.classes import Classes, Header
-from mosaik.machines.values.kinds import kinds_within, recorded_paths
-from mosaik.machines.values.shapes import ATOMS, UnsupportedValue
-from mosaik.primitives.encoding.records import RecordField, fields_of, is_record, private_fields_of
+from mosaik.encoding.records import RecordField, fields_of, is_record, private_fields_of
 from mosaik.primitives.machine_record import BARRIER_CLASS, CLASS_FORM, ROW_SCHEMA, ZONE_CLASS
+from mosaik.state_machine.values.classes import Classes, Header
+from mosaik.state_machine.values.kinds import kinds_within, recorded_paths
+from mosaik.state_machine.values.shapes import ATOMS, UnsupportedValue
 
 
 class RowSchema(NamedTuple):

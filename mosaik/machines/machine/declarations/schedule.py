@@ -34,9 +34,9 @@ from mosaik.machines.machine.rows.store import (
     Change,
     Rows,
 )
-from mosaik.machines.protocol.calls import Command
-from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
+from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.state_machine.protocol.calls import Command
 
 #: What a timer counts for besides its key and its command.
 _OVERHEAD: Final = 128

@@ -13,6 +13,15 @@ from copy import copy
 from dataclasses import Field
 from typing import Any, Final, get_args
 
+from mosaik.encoding.annotations import bare_type, class_in, union_members
+from mosaik.encoding.codec import Codec
+from mosaik.encoding.records import (
+    RecordField,
+    fields_of,
+    is_record,
+    retired_of,
+    since_of,
+)
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.row_schema import (
@@ -23,23 +32,14 @@ from mosaik.machines.machine.declarations.row_schema import (
 )
 from mosaik.machines.machine.declarations.running import is_running
 from mosaik.machines.machine.indexes.declaration import declare_indexes, index_in
-from mosaik.machines.values.classes import ANY_VALUE, Classes, declared_by
-from mosaik.machines.values.copying import copy_value
-from mosaik.machines.values.keys import has_places
-from mosaik.machines.values.read_only import has_mutable_record, read_only_copy
-from mosaik.machines.values.sets import stable_set_type
-from mosaik.machines.values.stream import Writer, pack
-from mosaik.machines.values.table import Table
-from mosaik.primitives.encoding.annotations import bare_type, class_in, union_members
-from mosaik.primitives.encoding.codec import Codec
-from mosaik.primitives.encoding.records import (
-    RecordField,
-    fields_of,
-    is_record,
-    retired_of,
-    since_of,
-)
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.state_machine.values.classes import ANY_VALUE, Classes, declared_by
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.keys import has_places
+from mosaik.state_machine.values.read_only import has_mutable_record, read_only_copy
+from mosaik.state_machine.values.sets import stable_set_type
+from mosaik.state_machine.values.stream import Writer, pack
+from mosaik.state_machine.values.table import Table
 
 _CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)
 #: The name under which an instance has its `Runner`.

@@ -30,9 +30,9 @@ from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.running import active_runner
 from mosaik.machines.machine.declarations.schedule import MAX_DELAY, check_key, retry_delay_ms
 from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, new_id
-from mosaik.machines.protocol.calls import Command
-from mosaik.primitives.calls.names import TASK_PREFIX
 from mosaik.primitives.entry import InternalCommand
+from mosaik.schema.calls.names import TASK_PREFIX
+from mosaik.state_machine.protocol.calls import Command
 
 P = ParamSpec("P")
 R = TypeVar("R", bound=Command[Any] | Awaitable[Command[Any] | None] | None)

@@ -11,16 +11,16 @@ from typing import Any, Final
 
 import msgspec
 
+from mosaik.encoding.codec import UnknownField
 from mosaik.errors import AdditionNotInForce, CodecError
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.protocol.calls import text_of
-from mosaik.primitives.calls.adapter import Adapter
-from mosaik.primitives.calls.defaults import call_defaults
-from mosaik.primitives.calls.editor import Editor, Edits, Lacking
-from mosaik.primitives.calls.tree import Part, tree_of
-from mosaik.primitives.encoding.codec import UnknownField
 from mosaik.primitives.machine_record import MachineRecord, call_defaults_of, revision_of
 from mosaik.primitives.session_header import has_key, unwrap
+from mosaik.schema.calls.adapter import Adapter
+from mosaik.schema.calls.defaults import call_defaults
+from mosaik.schema.calls.editor import Editor, Edits, Lacking
+from mosaik.schema.calls.tree import Part, tree_of
+from mosaik.state_machine.protocol.calls import text_of
 
 #: What msgspec says of a tag that no command has.
 _UNKNOWN_COMMAND: Final = re.compile(r"^Invalid value ('.*') - at `\$\.@`$")

@@ -7,8 +7,8 @@ from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.views.savepoint import Savepoint
 from mosaik.machines.machine.views.view import ContainerView
-from mosaik.machines.protocol.calls import text_of
-from mosaik.machines.values.copying import detach
+from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.values.copying import detach
 
 
 class InnerCall:

@@ -5,10 +5,10 @@ from typing import Any, Final
 
 from msgspec import Raw
 
+from mosaik.encoding.chunks import drain
 from mosaik.errors import CodecError
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
-from mosaik.primitives.encoding.chunks import drain
 
 #: A part ends with the change that takes it to this size. A member applies it in a few milliseconds.
 _PART_BYTES: Final = 128 << 10

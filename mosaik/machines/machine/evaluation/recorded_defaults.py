@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any
 
+from mosaik.encoding.records import RecordField
 from mosaik.errors import CodecError
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
@@ -24,11 +25,6 @@ from mosaik.machines.machine.evaluation.effects import (
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE, Transaction, Workspace
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.views.access import Access
-from mosaik.machines.values.classes import Classes
-from mosaik.machines.values.copying import copy_value
-from mosaik.machines.values.kinds import is_member
-from mosaik.machines.values.stream import Reader, Writer, pack, unpack
-from mosaik.primitives.encoding.records import RecordField
 from mosaik.primitives.machine_record import (
     FIELD_DEFAULT,
     ROW_SCHEMA,
@@ -37,6 +33,10 @@ from mosaik.primitives.machine_record import (
     recorded_defaults,
     revision_of,
 )
+from mosaik.state_machine.values.classes import Classes
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.kinds import is_member
+from mosaik.state_machine.values.stream import Reader, Writer, pack, unpack
 
 
 def field_key(schema: RowSchema, cls: Any, field: RecordField) -> str:

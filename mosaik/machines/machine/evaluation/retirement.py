@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
+from mosaik.encoding.records import NEVER, fields_of, is_record, retired_of
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.cells import HEADERS, find_header, intern_headers
 from mosaik.machines.machine.declarations.definition import Definition
@@ -12,10 +13,9 @@ from mosaik.machines.machine.evaluation.transaction import Workspace
 from mosaik.machines.machine.rows.collection import Cell, join_key, split_key
 from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, VALUE, Change, Rows
 from mosaik.machines.machine.views.access import Access
-from mosaik.machines.values.classes import Classes
-from mosaik.machines.values.shapes import UnsupportedValue
-from mosaik.primitives.calls.names import name_in
-from mosaik.primitives.encoding.records import NEVER, fields_of, is_record, retired_of
+from mosaik.schema.calls.names import name_in
+from mosaik.state_machine.values.classes import Classes
+from mosaik.state_machine.values.shapes import UnsupportedValue
 
 
 class Rewrite(NamedTuple):

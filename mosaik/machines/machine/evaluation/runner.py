@@ -26,6 +26,7 @@ from functools import cached_property, partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from mosaik.encoding.records import retired_of
 from mosaik.errors import (
     ERROR_RESULTS,
     AdditionNotInForce,
@@ -83,15 +84,14 @@ from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
 from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
-from mosaik.machines.protocol.calls import describe_error, preview, text_of
-from mosaik.machines.protocol.context import ApplyContext
-from mosaik.machines.protocol.error_site import ErrorSite
-from mosaik.machines.protocol.events import EventHistory
-from mosaik.machines.values.copying import copy_value, detach
-from mosaik.machines.values.read_only import read_only_copy
-from mosaik.machines.values.result_codec import ResultCodec
-from mosaik.primitives.encoding.records import retired_of
 from mosaik.primitives.machine_record import MachineRecord, revision_of
+from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.error_site import ErrorSite
+from mosaik.state_machine.protocol.events import EventHistory
+from mosaik.state_machine.values.copying import copy_value, detach
+from mosaik.state_machine.values.read_only import read_only_copy
+from mosaik.state_machine.values.result_codec import ResultCodec
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
 SNAPSHOT_MARK: Final = b"\0rows1"

@@ -15,8 +15,8 @@ from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
 from mosaik.machines.machine.tasks.run import LiveRun
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
-from mosaik.machines.protocol.calls import Command, describe_error
-from mosaik.machines.protocol.error_site import ErrorSite
+from mosaik.state_machine.protocol.calls import Command, describe_error
+from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The tasks' own `concurrency` limits the threads.
 _threads: Final = LastingExecutor(sys.maxsize, "mosaik-task")

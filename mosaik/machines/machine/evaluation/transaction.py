@@ -22,6 +22,8 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
+from mosaik.encoding.annotations import annotations_within, class_in
+from mosaik.encoding.records import retired_of
 from mosaik.errors import AdditionNotInForce, CodecError
 from mosaik.machines.machine.cells import (
     HEADERS,
@@ -61,15 +63,13 @@ from mosaik.machines.machine.views.mappings import (
 )
 from mosaik.machines.machine.views.sets import SetView
 from mosaik.machines.machine.views.view import ContainerView, elements_of, view_of
-from mosaik.machines.protocol.context import ApplyContext
-from mosaik.machines.values.classes import remember
-from mosaik.machines.values.copying import copy_value
-from mosaik.machines.values.kinds import find_kind
-from mosaik.machines.values.sets import StableSet
-from mosaik.machines.values.stream import pack
-from mosaik.machines.values.table import Table
-from mosaik.primitives.encoding.annotations import annotations_within, class_in
-from mosaik.primitives.encoding.records import retired_of
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.values.classes import remember
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.kinds import find_kind
+from mosaik.state_machine.values.sets import StableSet
+from mosaik.state_machine.values.stream import pack
+from mosaik.state_machine.values.table import Table
 
 _VIEWS: Final[dict[Any, type[ContainerView]]] = {
     dict: DictView,

@@ -5,10 +5,7 @@ from operator import attrgetter, methodcaller
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol, get_args, get_origin
 
-from mosaik.errors import ConfigError
-from mosaik.machines.values.keys import has_places
-from mosaik.machines.values.table import Table
-from mosaik.primitives.encoding.annotations import (
+from mosaik.encoding.annotations import (
     annotations_within,
     bare_type,
     bound_fields,
@@ -17,8 +14,11 @@ from mosaik.primitives.encoding.annotations import (
     union_members,
     variables_of,
 )
-from mosaik.primitives.encoding.records import is_record, retired_of, since_of
-from mosaik.primitives.encoding.wire_type import validated_class
+from mosaik.encoding.records import is_record, retired_of, since_of
+from mosaik.encoding.wire_type import validated_class
+from mosaik.errors import ConfigError
+from mosaik.state_machine.values.keys import has_places
+from mosaik.state_machine.values.table import Table
 
 _FORM: Final = 'NAME: Annotated[Table[KEY, VALUE], IndexOf("SOURCE", "FIELD")]'
 

@@ -5,9 +5,9 @@ from typing import Any
 
 from mosaik.errors import DuplicateKey
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
-from mosaik.machines.protocol.calls import preview
-from mosaik.machines.values.keys import table_place_of
-from mosaik.machines.values.table import Table
+from mosaik.state_machine.protocol.calls import preview
+from mosaik.state_machine.values.keys import table_place_of
+from mosaik.state_machine.values.table import Table
 
 #: A place in the index, the key at that place, and the key of the record.
 IndexEntry = tuple[bytes, Any, Any]

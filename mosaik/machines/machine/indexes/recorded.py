@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from mosaik.machines.machine.indexes.declaration import DeclaredAttribute, DeclaredIndex
 from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
-from mosaik.primitives.schema_change import SchemaChange, needs_mark
+from mosaik.schema.change import SchemaChange, needs_mark
 
 
 def _definition_in(kinds: str) -> str:

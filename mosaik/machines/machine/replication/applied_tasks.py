@@ -16,7 +16,7 @@ from mosaik.machines.machine.tasks.commands import (
     RetryTasks,
 )
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
-from mosaik.machines.protocol.error_site import ErrorSite
+from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The most failed tasks, and the most running ones, that a status decodes. It is built on the event loop.
 _SAMPLE: Final = 100

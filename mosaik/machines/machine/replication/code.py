@@ -21,9 +21,6 @@ from mosaik.machines.machine.evaluation.retirement import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication import recording
 from mosaik.machines.machine.replication.comparison import StateComparison
-from mosaik.primitives.calls.compare import command_names, compare_calls
-from mosaik.primitives.calls.defaults import call_defaults
-from mosaik.primitives.calls.names import name_in
 from mosaik.primitives.machine_record import (
     ROW_SCHEMA,
     MachineRecord,
@@ -32,7 +29,10 @@ from mosaik.primitives.machine_record import (
     with_protocol,
     with_revision,
 )
-from mosaik.primitives.schema_change import (
+from mosaik.schema.calls.compare import command_names, compare_calls
+from mosaik.schema.calls.defaults import call_defaults
+from mosaik.schema.calls.names import name_in
+from mosaik.schema.change import (
     SchemaChange,
     Verdict,
     addition,

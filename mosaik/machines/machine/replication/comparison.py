@@ -5,12 +5,11 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Any, Final
 
+from mosaik.encoding.records import RecordField
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value, read_defaults
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.indexes.recorded import changed_indexes
-from mosaik.machines.values.forms import find_obstacle
-from mosaik.primitives.encoding.records import RecordField
 from mosaik.primitives.machine_record import (
     ENUM_NUMBER,
     ROW_SCHEMA,
@@ -18,7 +17,8 @@ from mosaik.primitives.machine_record import (
     MachineRecord,
     revision_of,
 )
-from mosaik.primitives.schema_change import SchemaChange, Verdict, addition, needs_mark
+from mosaik.schema.change import SchemaChange, Verdict, addition, needs_mark
+from mosaik.state_machine.values.forms import find_obstacle
 
 _UNPINNED: Final = (
     "The log is from mosaik 0.10, which did not record that default, so the stored state would change. "

@@ -13,12 +13,12 @@ from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.machines.machine.evaluation.effects import CommandStatus, decode_effects
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import StagedParts
-from mosaik.machines.protocol.context import ApplyContext
-from mosaik.machines.protocol.state_machine import StateMachine
-from mosaik.machines.values.result_codec import ResultCodec
-from mosaik.primitives.calls.names import name_in
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.session_header import split_effects
+from mosaik.schema.calls.names import name_in
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.state_machine import StateMachine
+from mosaik.state_machine.values.result_codec import ResultCodec
 
 #: How the metrics name each `CommandStatus`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "failed")

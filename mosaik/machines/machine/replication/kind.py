@@ -25,9 +25,9 @@ from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
 from mosaik.machines.machine.tasks.store import TaskStore
-from mosaik.machines.protocol.context import ApplyContext
-from mosaik.machines.protocol.isolation import Isolation
-from mosaik.primitives.calls.names import TASK_PREFIX, name_in
+from mosaik.schema.calls.names import TASK_PREFIX, name_in
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.isolation import Isolation
 
 
 def _listed(runner: Runner, timer: Timer) -> ListedTimer:

@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik.encoding.records import RecordField, retired_of
 from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.row_schema import RowSchema
@@ -36,10 +37,6 @@ from mosaik.machines.machine.evaluation.recorded_defaults import (
     read_defaults,
 )
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE, Workspace
-from mosaik.machines.values.forms import describe_form
-from mosaik.primitives.calls.defaults import added_defaults, omissible_defaults
-from mosaik.primitives.calls.tree import Pairs, tree_of
-from mosaik.primitives.encoding.records import RecordField, retired_of
 from mosaik.primitives.machine_record import (
     ATTRIBUTE_DEFAULT,
     BARRIER_CLASS,
@@ -56,6 +53,9 @@ from mosaik.primitives.machine_record import (
     with_defaults,
     with_revision,
 )
+from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
+from mosaik.schema.calls.tree import Pairs, tree_of
+from mosaik.state_machine.values.forms import describe_form
 
 #: The bytes that one record adds for the defaults of attributes, and again for those of fields.
 _MAX_NEW_BYTES: Final = 16 << 10

@@ -11,10 +11,10 @@ import msgspec
 from mosaik.errors import AdditionNotInForce
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
-from mosaik.machines.protocol.calls import Command, describe_error
-from mosaik.machines.protocol.error_site import ErrorSite
-from mosaik.primitives.calls.names import NAME_FIELD
 from mosaik.primitives.entry import InternalCommand
+from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.state_machine.protocol.calls import Command, describe_error
+from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The most tasks that one entry changes.
 BATCH: Final = 256

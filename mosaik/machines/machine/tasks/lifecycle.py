@@ -30,8 +30,8 @@ import msgspec
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.rows.store import MAX_SCHEDULED_BYTES, Change, Rows
 from mosaik.machines.machine.tasks.store import SUSPECT_RUNS, Phase, TaskState, TaskStore
-from mosaik.machines.protocol.error_site import ErrorSite
-from mosaik.primitives.calls.names import NAME_FIELD, TASK_PREFIX
+from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
+from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: A suspect waits this long, so that a supervisor can restart the members that it may have killed.
 _SUSPECT_DELAY_MS: Final = 5000

@@ -13,8 +13,8 @@ from mosaik.errors import ConfigError, GroupTerminated
 if TYPE_CHECKING:
     from mosaik._util.validation import Seconds
     from mosaik.groups import Consistency, Group
-    from mosaik.machines.protocol.calls import Command, Query
     from mosaik.primitives.position import Applied
+    from mosaik.state_machine.protocol.calls import Command, Query
 
 T = TypeVar("T")
 

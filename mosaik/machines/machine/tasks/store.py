@@ -23,7 +23,7 @@ from mosaik.machines.machine.rows.store import (
     Change,
     Rows,
 )
-from mosaik.machines.protocol.error_site import ErrorSite
+from mosaik.state_machine.protocol.error_site import ErrorSite
 
 STATES: Final = "@tasks"
 CALLS: Final = "@task_calls"

@@ -15,7 +15,7 @@ from mosaik.machines.machine.cells import (
 from mosaik.machines.machine.rows.collection import Cell
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.views.savepoint import Savepoint
-from mosaik.machines.values.object_state import State
+from mosaik.state_machine.values.object_state import State
 
 #: The cell of a new value until the command ends. No encoded value is empty.
 UNSAVED: Final = b""

@@ -23,8 +23,8 @@ from mosaik.machines.machine.views.view import (
     real,
     reflected,
 )
-from mosaik.machines.values.keys import MEMBER, place_of, require_same_key, table_place_of
-from mosaik.machines.values.table import Table
+from mosaik.state_machine.values.keys import MEMBER, place_of, require_same_key, table_place_of
+from mosaik.state_machine.values.table import Table
 
 _MISSING: Final[Any] = object()
 

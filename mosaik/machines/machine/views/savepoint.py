@@ -16,7 +16,7 @@ If the command returns, its steps join those of the enclosing savepoint, or are 
 from collections.abc import Callable
 from typing import Any, Final
 
-from mosaik.machines.values.object_state import states_within
+from mosaik.state_machine.values.object_state import states_within
 
 
 class Savepoint:

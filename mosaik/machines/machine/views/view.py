@@ -17,8 +17,8 @@ from types import FrameType
 from typing import Any, ClassVar, Final
 
 from mosaik.machines.machine.views.elements import Elements
-from mosaik.machines.protocol.calls import text_of
-from mosaik.machines.values.keys import MEMBER, place_of, require_same_key, stored_key
+from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.values.keys import MEMBER, place_of, require_same_key, stored_key
 
 #: How code in C complains of a view. `json` names its `__class__`, and others its type.
 _COMPLAINT: Final = re.compile(

@@ -20,8 +20,8 @@ from zlib import crc32
 
 import msgspec
 
+from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, CorruptEntry, StorageMismatch
-from mosaik.primitives.encoding.codec import Codec, PlainCodec
 from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ApplyError, MosaikError
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.turns import SLICE
 from mosaik.machines import ApplyContext, Counter
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry, EntryKind, seal
 from tests.waiting import turns
 

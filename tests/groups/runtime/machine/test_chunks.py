@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ApplyError
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.replay.executor import ReplayExecutor
@@ -29,10 +30,9 @@ from mosaik.machines.key_value.requests import (
 )
 from mosaik.machines.key_value.sorted_items import SortedItems
 from mosaik.machines.key_value.store import Store
-from mosaik.machines.protocol import events
-from mosaik.machines.protocol.state_machine import Internals, internals_of
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.session_header import SessionId
+from mosaik.state_machine.protocol import events
+from mosaik.state_machine.protocol.state_machine import Internals, internals_of
 from tests.planting import edits
 
 encode = Codec[Any](KeyValue().command_type).encode

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from mosaik.encoding.codec import Codec
 from mosaik.errors import CodecError, IdempotencyConflict
 from mosaik.groups.runtime.machine import idempotency, session_table
 from mosaik.groups.runtime.machine.columns import Commands
@@ -23,8 +24,6 @@ from mosaik.groups.runtime.machine.session_table import (
 )
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.machines import Counter, Machine, command
-from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.membership import KeyLimits
 from mosaik.primitives.session_header import (
@@ -35,6 +34,7 @@ from mosaik.primitives.session_header import (
     unwrap,
     wrap,
 )
+from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 from tests.planting import edits, returns
 
 

@@ -11,11 +11,11 @@ import msgspec
 import pydantic
 import pytest
 
+from mosaik.encoding.depth import MAX_NESTING
 from mosaik.errors import CodecError, ConfigError, FrameTooLarge, MosaikError, Offline
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.groups.runtime.requests.request import VALIDATED_PER_TURN
 from mosaik.machines import ApplyContext, Counter, Map, StateMachine
-from mosaik.primitives.encoding.depth import MAX_NESTING
 from mosaik.primitives.entry import MAX_ENTRY_SIZE
 from mosaik.primitives.ids import Digest, PeerId
 from tests.groups.fakes import FAST, KEY, FakeStore, World, fast

@@ -17,9 +17,9 @@ from mosaik import Cursor, Digest, Index
 from mosaik.groups.runtime.machine.session_table import Session, SessionTable
 from mosaik.groups.runtime.snapshots import contents
 from mosaik.machines import Counter
-from mosaik.machines.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.session_header import SessionHeader, SessionOp
+from mosaik.state_machine.values.result_codec import ResultCodec, UnavailableResult
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 

@@ -15,7 +15,7 @@ from mosaik import SnapshotPolicy
 from mosaik.groups.runtime.snapshots import digests
 from mosaik.machines import Counter, KeyValue, Map, StateMachine
 from mosaik.machines.key_value import Put, Transaction
-from mosaik.machines.values.result_codec import ResultCodec
+from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.groups.fakes import KEY, World, fast
 from tests.groups.runtime.snapshots.harness import ONE, AnyGroup
 from tests.waiting import until

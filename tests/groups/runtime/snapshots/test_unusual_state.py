@@ -15,7 +15,7 @@ from mosaik.errors import CommandFailed
 from mosaik.network import Network
 from tests.groups.fakes import KEY
 from tests.groups.runtime.snapshots.harness import join
-from tests.machines.values.everyday import Stock
+from tests.state_machine.values.everyday import Stock
 
 
 class Shares(Machine, name="shares"):

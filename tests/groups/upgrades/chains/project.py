@@ -17,7 +17,7 @@ from mosaik.cli.schema.check import compare_with_file
 from mosaik.cli.schema.file import SchemaFile, describe_machine, format_file
 from mosaik.errors import VersionNotInForce
 from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.primitives.schema_change import SchemaChange, Verdict
+from mosaik.schema.change import SchemaChange, Verdict
 from tests.groups.upgrades.chains.application import Application
 from tests.groups.upgrades.chains.edits import REFUSED, UNTAGGED_RENAME, Editor
 from tests.groups.upgrades.chains.model import Call, Model, mentions

@@ -17,7 +17,7 @@ from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.comparison import StateComparison
-from mosaik.primitives.schema_change import addition
+from mosaik.schema.change import addition
 from tests.groups.upgrades.chains.chain import run_chain
 from tests.groups.upgrades.chains.edits import REFUSED, Editor
 from tests.groups.upgrades.chains.harness_chain import run_harness_chain

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Generic, TypeVar
 import pytest
 
 from mosaik import ConfigError, DuplicateKey, IndexOf, Machine, Table, command, query
-from mosaik.machines.values import keys
+from mosaik.state_machine.values import keys
 from mosaik.testing import MachineHarness, check_machine
 from tests.groups.upgrades.releases import attribute, field, release, version
 

@@ -14,7 +14,7 @@ from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.machine.views.savepoint import Savepoint
-from mosaik.machines.values.shapes import shape_of
+from mosaik.state_machine.values.shapes import shape_of
 from tests.coordination.cluster import AnyGroup, Cluster, simulated
 from tests.machines.machine.programs.steps import (
     Branch,

@@ -19,8 +19,8 @@ from mosaik.machines.machine.rows import collection, store
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.views.elements import Elements
 from tests.machines.machine.evaluation.replicas import Replicas
-from tests.machines.values.everyday import Plan, describe
 from tests.planting import Change, edits, skips
+from tests.state_machine.values.everyday import Plan, describe
 
 # In these, `a` and `b` are two attributes, `k` is a key, `v()` a new value, `i` an index, and `o` another
 # container of the same class.

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from mosaik.encoding.digest import short
 from mosaik.errors import CorruptEntry
 from mosaik.primitives.hard_state import WriteBatch
-from mosaik.primitives.ids import short
 from mosaik.storage import Store, open_storage
 from mosaik.storage.backends.sql.mariadb import mariadb
 from mosaik.storage.offline import open_offline

@@ -8,19 +8,19 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from mosaik._util.logging import RateLimitedLog
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ERROR_RESULTS, ApplyError, CodecError, Rejected
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import ReplicaExecutor, calling
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
-from mosaik.machines.protocol.calls import preview, text_of
-from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import ApplyContext, StateMachine, internals_of
-from mosaik.machines.values.copying import detach
-from mosaik.machines.values.shapes import ATOMS
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.entry import Entry
+from mosaik.state_machine.protocol.calls import preview, text_of
+from mosaik.state_machine.protocol.isolation import Isolation
+from mosaik.state_machine.protocol.state_machine import ApplyContext, StateMachine, internals_of
+from mosaik.state_machine.values.copying import detach
+from mosaik.state_machine.values.shapes import ATOMS
 
 log = logging.getLogger("mosaik.groups")
 

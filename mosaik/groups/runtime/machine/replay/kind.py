@@ -12,9 +12,9 @@ from mosaik.groups.runtime.machine.replay.leader import ReplayLeader
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.port import CorePort
-from mosaik.machines.protocol.context import ApplyContext
-from mosaik.machines.protocol.isolation import Isolation
-from mosaik.machines.protocol.state_machine import internals_of
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.isolation import Isolation
+from mosaik.state_machine.protocol.state_machine import internals_of
 
 
 class ReplayKind:

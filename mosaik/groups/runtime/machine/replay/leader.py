@@ -7,8 +7,8 @@ from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose, Upgrade
 from mosaik.groups.runtime.machine.replay.clock import LeaderClock
 from mosaik.groups.runtime.port import CorePort, Reply
-from mosaik.machines.protocol.state_machine import Timers
 from mosaik.primitives.entry import EntryKind
+from mosaik.state_machine.protocol.state_machine import Timers
 
 
 class ReplayLeader:

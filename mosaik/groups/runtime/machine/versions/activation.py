@@ -37,6 +37,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import View
+from mosaik.encoding.codec import Codec
 from mosaik.errors import ApplyError, CodecError, FrameTooLarge, Rejected, VersionNotInForce
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
@@ -48,9 +49,6 @@ from mosaik.groups.runtime.machine.query_failures import report_query_failure
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.groups.runtime.port import CorePort
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
-from mosaik.machines.values.copying import detach
-from mosaik.primitives.encoding.codec import Codec
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import (
     MachineRecord,
@@ -59,8 +57,10 @@ from mosaik.primitives.machine_record import (
     structure_of,
     with_protocol,
 )
-from mosaik.primitives.schema_change import SchemaChange, Verdict, describe_refusals
 from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+from mosaik.state_machine.values.copying import detach
 
 log = logging.getLogger("mosaik.groups")
 

@@ -13,7 +13,6 @@ from mosaik.errors import (
 )
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.log.open import OpenedLog
-from mosaik.machines.protocol.state_machine import StateMachine, internals_of
 from mosaik.primitives.machine_record import (
     MAX_MACHINE_VERSION,
     MachineRecord,
@@ -23,7 +22,8 @@ from mosaik.primitives.machine_record import (
     machine_record_of,
     with_protocol,
 )
-from mosaik.primitives.schema_change import SchemaChange, addition, needs_mark
+from mosaik.schema.change import SchemaChange, addition, needs_mark
+from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 
 
 class MachineCode:

@@ -12,7 +12,7 @@ from mosaik.primitives.machine_record import (
     revision_of,
     structure_of,
 )
-from mosaik.primitives.schema_change import Verdict
+from mosaik.schema.change import Verdict
 
 _MAX_NAMED: Final = 3
 

@@ -52,9 +52,9 @@ from mosaik.groups.tracing import TraceTable
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.migration import Migration
 from mosaik.machines.machine.replication.leader.tip import FailureHandler, Tip
-from mosaik.machines.protocol.calls import text_of
 from mosaik.primitives.entry import HEADER_SIZE, EntryKind
 from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.state_machine.protocol.calls import text_of
 
 #: Nothing is evaluated while this many bytes of the evaluator's entries are not applied.
 MAX_UNAPPLIED_BYTES: Final = 32 << 20

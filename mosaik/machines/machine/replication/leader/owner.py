@@ -20,7 +20,7 @@ from mosaik.machines.machine.replication.leader.alarm import Alarm
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator, Proposal
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.tasks.commands import FinishRun
-from mosaik.machines.protocol.calls import name_of
+from mosaik.state_machine.protocol.calls import name_of
 
 log = logging.getLogger("mosaik.groups")
 

@@ -20,10 +20,10 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, encode_effects
 from mosaik.machines.machine.evaluation.runner import Evaluated, Runner
 from mosaik.machines.machine.replication.leader.tracing import is_tracing, run_traced
-from mosaik.machines.protocol.calls import text_of
-from mosaik.machines.protocol.state_machine import ApplyContext
 from mosaik.primitives.entry import HEADER_SIZE, MAX_ENTRY_SIZE
 from mosaik.primitives.session_header import EFFECTS_OVERHEAD, SESSION_OVERHEAD, with_effects
+from mosaik.state_machine.protocol.calls import text_of
+from mosaik.state_machine.protocol.state_machine import ApplyContext
 
 #: A slice lasts this many seconds, or this fraction of a short election timeout. It is longer than other
 #: work holds the loop, because each append costs the members as much as a hundred commands.

@@ -24,9 +24,9 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.machines.machine.tasks.lifecycle import find_run
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
-from mosaik.machines.protocol.calls import name_of
-from mosaik.machines.protocol.context import ApplyContext
-from mosaik.primitives.calls.names import name_in
+from mosaik.schema.calls.names import name_in
+from mosaik.state_machine.protocol.calls import name_of
+from mosaik.state_machine.protocol.context import ApplyContext
 
 #: A timer that sets itself again would otherwise extend one trace forever.
 MAX_DEPTH: Final = 16

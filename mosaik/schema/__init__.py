@@ -1,0 +1,1 @@
+"""Compares the schemas of two releases of an application, and adapts calls between them."""
