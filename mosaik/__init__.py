@@ -1,14 +1,15 @@
 """An embedded Raft library with pluggable log storage.
 
-The package has three rings, and with two exceptions the first imports nothing from the others:
+The packages form five layers. Each package imports only those that are listed before it:
 
-* **The core** replicates a `StateMachine`: `network`, `groups`, `consensus`, `storage`, `state_machine.protocol`,
-  `transport`, `discovery` and `tickets`.
-* **The tools** use, operate and test a group: `client`, `admin`, `cli` and `testing`.
-* **Built on the core** are `Machine` (`machines.machine`, `state`), `KeyValue` (`machines.key_value`,
-  `coordination`, `etcd`), `collections`, `streams`, `monitoring`, `blocking` and `web`.
+* **Base:** `errors`, `_system`, `_util`, `encoding`, `primitives`, `schema` and `config`.
+* **Core**, which replicates a `StateMachine`: `storage`, `state_machine`, `consensus`, `transport`,
+  `tickets`, `discovery` and `groups`.
+* **On the core:** `machines`, `admin`, `state`, `coordination`, `streams`, `monitoring` and `etcd`.
+* **Entry points:** `network`, `client`, `collections`, `web` and `blocking`.
+* **Tools:** `testing` and `cli`.
 
-docs/explanation/architecture.md has a picture, and the exceptions. docs/glossary.md defines the terms.
+docs/explanation/architecture.md has a picture. docs/glossary.md defines the terms.
 
 The names below, except the errors, are imported on first use, so that `import mosaik` is fast.
 """

@@ -1,6 +1,7 @@
-"""One view of the classes that have fields: structs, dataclasses, attrs classes, Pydantic models,
-named tuples and typed dicts. `Since` marks a field that a later machine version added, and `Retired`
-one that it dropped.
+"""Inspect and build *records*, the classes that have fields, through one interface.
+
+These are structs, dataclasses, attrs classes, Pydantic models, named tuples and typed dicts.
+`Since` marks a field that a later machine version added, and `Retired` one that it dropped.
 
 Pydantic and attrs are optional. Their classes are recognized by their attributes, without an import.
 """

@@ -1,4 +1,4 @@
-"""What a type looks like in each version of a state machine, and which version a value needs."""
+"""Describe a type's schema in each version of a state machine, and find the version that a value needs."""
 
 from __future__ import annotations
 

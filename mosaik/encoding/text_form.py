@@ -1,4 +1,4 @@
-"""`TextForm`: the scalar members of a type, encoded as one `str`.
+"""`TextForm`, which encodes a URL, a path, a `datetime` or a union of such types as one `str`.
 
 Theory of operation
 -------------------

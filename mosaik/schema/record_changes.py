@@ -1,4 +1,4 @@
-"""What one record of a `Machine` changes in the one before it. It needs no code of the application."""
+"""Describe the changes between two recorded schemas of a `Machine`, without the application's code."""
 
 import json
 from collections.abc import Iterator

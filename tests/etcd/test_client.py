@@ -1,4 +1,4 @@
-"""A rush of honest TLS clients is served, and leaves the strangers' budgets as they were."""
+"""A burst of authenticated TLS clients is served, and does not use up the anonymous rate limits."""
 
 from __future__ import annotations
 

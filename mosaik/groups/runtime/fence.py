@@ -1,4 +1,4 @@
-"""The fence around a member whose state differs from that of a majority of the voters.
+"""Stop a member from serving requests if its state differs from that of a majority of the voters.
 
 Theory of operation
 -------------------

@@ -27,7 +27,7 @@ MAX_TTL: Final = 9_000_000_000
 
 
 class Request(msgspec.Struct, frozen=True, tag=True, array_like=True, forbid_unknown_fields=True):
-    """The encoding that all requests share."""
+    """The base class of all requests. Each is encoded as a tagged array."""
 
 
 def check_size(what: str, size: int, limit: int, unit: str, remedy: str) -> None:

@@ -1,4 +1,4 @@
-"""The calls of one code, as a receiver with another schema takes them.
+"""Rewrite encoded calls for an older or newer receiver.
 
 Theory of operation
 -------------------

@@ -37,11 +37,11 @@ _KINDS: Final[dict[type, set[str]]] = {
 
 
 class Lacking(Exception):
-    """A call needs what the other schema lacks. The message names that."""
+    """A call uses something that the receiver's schema lacks. The message says what."""
 
 
 class Edits(NamedTuple):
-    """What to do with the calls of one tree.
+    """The arguments and fields that an `Editor` adds to calls, removes from them or refuses.
 
     Attributes:
         fill: The value that a part gets if it is missing.

@@ -1,4 +1,4 @@
-"""The tree that a flat schema of calls describes. See `describe_schema` for the text.
+"""Parse the schema text from `describe_schema` into a tree of calls, arguments and fields.
 
 Logs and clients of mosaik 0.10 hold that text, so it cannot change, and this module reads it as it is.
 A record that contains itself is described once, and the tree then has a cycle.
@@ -29,7 +29,7 @@ _EMPTY: Final = ("c0", "80", "90")
 
 
 class Layout(NamedTuple):
-    """What tells the records of a union apart in their encoding."""
+    """How a record is encoded: as an array or a map, and with which tag in a union."""
 
     is_array: bool = False
     tag_field: str = ""
@@ -44,7 +44,7 @@ class Layout(NamedTuple):
 
 @dataclass(eq=False)
 class Record:
-    """A call, or a class within one."""
+    """A node that has fields: a call, or a class within its arguments."""
 
     path: str
     layout: Layout

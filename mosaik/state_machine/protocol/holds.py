@@ -58,7 +58,7 @@ _revision_of: Final = attrgetter("revision")
 
 
 class Scope(NamedTuple):
-    """The sort keys from `low` up to `high`. A watch needs all their events, a read each key's next one."""
+    """A reader's range of sort keys. A watch needs all events in it, and a read each key's next event."""
 
     low: str
     high: str
@@ -79,7 +79,7 @@ class _Hold:
 
 @dataclass(slots=True)
 class _Track:
-    """The holds of one scope by position, and the revisions that were spared for them after ``start``."""
+    """The holds on one key range by position, and the revisions after ``start`` that are kept for them."""
 
     holds: dict[int, _Hold] = field(default_factory=dict[int, _Hold])
     revisions: deque[int] = field(default_factory=deque[int])
@@ -87,7 +87,7 @@ class _Track:
 
 
 class Holds(Generic[E]):
-    """The holds on one history. ``clock`` returns seconds."""
+    """Keeps the events that one history drops while readers still need them. ``clock`` returns seconds."""
 
     def __init__(
         self,

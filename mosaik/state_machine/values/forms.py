@@ -1,4 +1,4 @@
-"""Read a record that another kind of class has written.
+"""Read a saved object whose class has changed its kind, such as from a dataclass to a Pydantic model.
 
 Theory of operation
 -------------------

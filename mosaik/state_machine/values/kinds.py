@@ -1,4 +1,4 @@
-"""The kinds of values that each part of a type allows, as the log records them, and that a value has."""
+"""List the kinds of values that each part of a type allows, and search a value for given kinds."""
 
 # This module inspects arbitrary classes, whose members no type checker knows.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false

@@ -1,4 +1,4 @@
-"""Remember what objects hold, to detect a later change and to take it back in place."""
+"""Remember the contents of objects, to detect a later change and to undo it in place."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -21,7 +21,7 @@ _values: Final = dict[str, Any].values
 
 
 class ObjectState(NamedTuple):
-    """The parts that one object had. Without a `shape`, its class is unsupported and they are unknown."""
+    """The contents of one object at one moment. They are unknown if its class has no `shape`."""
 
     value: Any
     shape: Shape | None
@@ -58,7 +58,7 @@ class ObjectState(NamedTuple):
 
 
 class RecordStates(NamedTuple):
-    """The parts that records of one class had. They are cheaper to take than an `ObjectState` each."""
+    """The contents of many records of one class, which cost less to save than an `ObjectState` each."""
 
     values: Sequence[Any]
     shape: Shape

@@ -1,8 +1,8 @@
-"""Write and read ordinary values by plans, which are made once for each class.
+"""The fast path that writes and reads ordinary values, by a plan that is computed once for each class.
 
 Theory of operation
 -------------------
-The `Writer` and the `Reader` of `mosaik.state_machine.values.stream` define the tokens. They handle any value, so
+The `Writer` and the `Reader` of the module `stream` define the tokens. They handle any value, so
 they ask at each part whether it has fields to leave out or to add, and they keep their own stacks. A plan
 holds the answers for one class or header. What remains is a short recursion that gives the same result.
 

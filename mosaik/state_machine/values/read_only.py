@@ -1,4 +1,4 @@
-"""Copies whose containers refuse writes, for readers whose writes would reach nothing.
+"""Read-only copies of state, so that a write which would be lost raises an error.
 
 Each container is an instance of a subclass of the real one, so that code in C can read it. Like a view, it
 reports the real `__class__`. Whatever is derived from it, such as a copy, is a real container.

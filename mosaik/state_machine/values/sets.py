@@ -1,4 +1,4 @@
-"""Real sets that are iterated in sorted order, as the view of a set is.
+"""Subclasses of `set` and `frozenset` that iterate in sorted order, as a set that is stored in rows does.
 
 They hold a set attribute that has no rows: one that was just assigned, one whose items are records, and that
 of a machine in no group. Saved values name these classes.

@@ -1,4 +1,4 @@
-"""Command entries in columns, as their runs hold them."""
+"""Unpack command entries into parallel lists, one for each field, so that they are applied in bulk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From committed entries to their results.
+"""The base classes that filter committed commands through the session table and apply the rest.
 
 `Executor` admits commands, which is the same on every replica and at the tip of a `Machine`'s leader.
 `ReplicaExecutor` adds what a `MachineKind` does with the other entries.

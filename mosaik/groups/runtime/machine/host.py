@@ -17,7 +17,7 @@ from mosaik.state_machine.protocol.state_machine import internals_of
 
 
 class _Requests(Protocol):
-    """The host's use of `Requests`."""
+    """The members of `Requests` that the host uses."""
 
     def execute(self, command: Any) -> Pending[Any]: ...
     def catch_up(self) -> Pending[int]: ...
@@ -28,7 +28,7 @@ class _Requests(Protocol):
 
 
 class _Snapshots(Protocol):
-    """The host's use of `SnapshotManager`."""
+    """The members of `SnapshotManager` that the host uses."""
 
     is_restoring: bool
 

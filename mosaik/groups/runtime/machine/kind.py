@@ -32,7 +32,7 @@ Propose = Callable[[Any], asyncio.Future[Any]]
 
 
 class Upgrade(NamedTuple):
-    """A version that the leader is to put in force, and how it reports what became of that.
+    """A machine version for the leader to put in force, with the callbacks that report the outcome.
 
     Attributes:
         record: The payload of the ``VERSION`` entry.
@@ -49,7 +49,7 @@ class Upgrade(NamedTuple):
 
 
 class Leader(Protocol):
-    """The work of the leader. Every member has this object, which is idle while another member leads."""
+    """Turns commands and upgrades into log entries while this node leads. It is idle otherwise."""
 
     @property
     def runs_migrations(self) -> bool:

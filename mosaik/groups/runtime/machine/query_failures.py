@@ -1,4 +1,4 @@
-"""What a member does about an unexpected exception of a query."""
+"""Report an unexpected exception of a query."""
 
 import logging
 from contextlib import suppress

@@ -42,7 +42,7 @@ FILLED_COMMANDS: Final = 256
 
 
 class Batcher:
-    """Moves commands from the queue into flight. ``dispatch`` returns False if the leader is unreachable."""
+    """Sends queued commands in batches. ``dispatch`` returns False if the leader is unreachable."""
 
     def __init__(
         self,

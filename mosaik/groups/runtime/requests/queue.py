@@ -34,7 +34,7 @@ _RETRY_INTERVAL: Final = 0.05
 
 
 class RetrySchedule:
-    """The attempts of a refused request: at once for a new leader, after a pause for the same one.
+    """When to retry a refused request: at once with a new leader, after a pause with the same one.
 
     The same leader is retried because its leadership transfer may fail or its connection may return.
     """

@@ -1,4 +1,4 @@
-"""How far back a log reaches for the sake of `SnapshotPolicy.history`.
+"""Keep the snapshots and log entries that `SnapshotPolicy.history` needs from being pruned.
 
 The state at a point is rebuilt from an earlier snapshot and the entries after it. So history is retained in
 *intervals*, each a snapshot and the entries up to the next. Nothing about them is stored: a snapshot has its
@@ -22,7 +22,7 @@ log = logging.getLogger("mosaik.groups")
 
 
 class Retention:
-    """The history of one open log."""
+    """Limits how far one open log is pruned, so that the configured history remains."""
 
     def __init__(self, name: object, policy: SnapshotPolicy, opened: OpenedLog) -> None:
         self._name = name

@@ -1,4 +1,4 @@
-"""`Defaults`: what rows mean where they leave something out.
+"""`Defaults`: the values of the attributes and fields that are missing from the stored rows.
 
 An attribute without rows has its default, and so has a field that a stored record lacks. If that were the
 default in the code, an edit would change the state. So the log records it, and the code's default applies
@@ -13,7 +13,7 @@ from mosaik.encoding.records import RecordField
 
 
 class Defaults(NamedTuple):
-    """The defaults of one record, as values of this code's classes. Any other is that of the code.
+    """The decoded defaults of one `MachineRecord`. Where it has none, the code's default applies.
 
     Attributes:
         fields: By class and name.

@@ -98,7 +98,7 @@ def _require_uncached(member: object, where: str) -> None:
 
 
 class Definition:
-    """Everything that is derived from a machine's class and its type `arguments`.
+    """The commands, queries, tasks and state that a machine's class declares, given its type `arguments`.
 
     `bases` are the class and those of its bases that may declare something, in resolution order.
     `commands`, `queries` and `task_handlers` have the handlers by the class of their calls. `local` names

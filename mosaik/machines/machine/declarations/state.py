@@ -47,7 +47,7 @@ RUNNER: Final = "_mosaik_runner"
 
 
 class StateDescriptor:
-    """Takes the place of an attribute's default in the class, and leads instances to their rows."""
+    """The descriptor of a state attribute. On an instance it reads the rows, on the class the default."""
 
     def __init__(self, name: str, default: Any) -> None:
         self._name: Final = name

@@ -35,7 +35,7 @@ def _cpu_seconds() -> float:
 
 
 class Budget:
-    """A quarter of the election timeout, counted from now. The default is no limit."""
+    """A limit on CPU time from now on: a quarter of the election timeout, or by default none."""
 
     def __init__(self, election_timeout: float = inf) -> None:
         if _count_collection not in gc.callbacks:

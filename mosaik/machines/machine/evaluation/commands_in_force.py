@@ -1,4 +1,4 @@
-"""`CommandsInForce`: what an encoded command means while a record is in force, and whether it may run.
+"""Decode commands with the defaults that the log records, and refuse those that its schema does not allow.
 
 The payload may come from older or newer code than this, or from a timer. A part that it lacks has the default
 that was recorded when the part was added, whatever this code's default is. A part that the record lacks must
@@ -27,7 +27,7 @@ _UNKNOWN_COMMAND: Final = re.compile(r"^Invalid value ('.*') - at `\$\.@`$")
 
 
 class CommandsInForce:
-    """This code's commands under one record. A record without a schema limits nothing."""
+    """Decodes and checks commands against one `MachineRecord`. A record without a schema allows all."""
 
     def __init__(self, definition: Definition, record: MachineRecord) -> None:
         self._definition = definition

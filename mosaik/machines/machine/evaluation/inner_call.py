@@ -12,7 +12,7 @@ from mosaik.state_machine.values.copying import detach
 
 
 class InnerCall:
-    """A context that takes back what the command `where` did, if it raises.
+    """A context manager that undoes the changes of the command named `where`, if it raises.
 
     If that cannot be exact, the exception is still passed on, and the transaction can only end with it.
     """

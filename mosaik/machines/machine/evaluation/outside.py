@@ -1,4 +1,4 @@
-"""`Outside`: the code that uses a joined machine while no transaction runs on its thread.
+"""Guard the state of a joined `Machine` against code that runs outside its commands, queries and hooks.
 
 Theory of operation
 -------------------
@@ -23,7 +23,7 @@ from mosaik.state_machine.values.read_only import read_only_copy
 
 
 class Outside:
-    """Serves and refuses that code. Create it on the event loop.
+    """Gives outside code read-only copies of the state, and refuses its writes. Create it on the loop.
 
     Attributes:
         running: The access of the command or hook that is in progress on any thread.

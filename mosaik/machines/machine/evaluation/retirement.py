@@ -1,4 +1,4 @@
-"""The end of a migration, after which no row or timer needs what the new version has retired."""
+"""The last step of a migration: remove retired state from the rows, and check that the timers still fit."""
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress

@@ -23,7 +23,7 @@ _threads: Final = LastingExecutor(sys.maxsize, "mosaik-task")
 
 
 class Execution:
-    """A run that the applied rows show. Use it on the event loop.
+    """Calls a task's function for a run whose start has been applied. Use it on the event loop.
 
     Attributes:
         stopped: Done when the function has returned or raised. Its result is the outcome to propose.

@@ -58,7 +58,7 @@ class IndexOf:
 
 
 class DeclaredAttribute(Protocol):
-    """What this package needs of an `Attribute`."""
+    """The members of `Attribute` that indexes use."""
 
     @property
     def where(self) -> str: ...

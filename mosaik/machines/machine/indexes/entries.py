@@ -1,4 +1,4 @@
-"""What an index holds for a record."""
+"""Compute the index entry of a record, and report a duplicate in a unique index."""
 
 from collections.abc import Mapping
 from typing import Any

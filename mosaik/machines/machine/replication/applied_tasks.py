@@ -23,7 +23,7 @@ _SAMPLE: Final = 100
 
 
 class AppliedTasks:
-    """The `TaskAccess` of a `Machine`."""
+    """Lists the applied tasks, and builds an operator's commands for them. It implements `TaskAccess`."""
 
     def __init__(self, runner: Runner, now_ms: int, *, is_safe_mode: bool) -> None:
         self._rows = runner.rows

@@ -1,4 +1,4 @@
-"""`RowsCode`, the `MachineCode` of a `Machine`.
+"""`RowsCode`, which checks that this node's `Machine` class fits the schema that the log records.
 
 A `Machine` replays no command, so its code must fit only the newest record. While it differs from an earlier
 one, the node applies the log but runs no command or query. It stops if it catches up in that state.
@@ -51,7 +51,7 @@ _MALFORMED: Final = (
 
 
 class RowsCode(MachineCode):
-    """Also records and compares what the rows may hold."""
+    """A `MachineCode` that records and compares the schema of the state as well as that of the commands."""
 
     def __init__(self, machine: AnyMachine, runner: Runner) -> None:
         self._runner = runner

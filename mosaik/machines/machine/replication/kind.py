@@ -1,4 +1,4 @@
-"""`EffectsKind`, the `MachineKind` of a `Machine`."""
+"""`EffectsKind`, which gives a group's runtime the leader, executor and schema checks of a `Machine`."""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator

@@ -1,4 +1,4 @@
-"""Build the records of a `Machine`.
+"""Build the `MachineRecord`s with which the leader logs the schema and the defaults of a `Machine`.
 
 Theory of operation
 -------------------

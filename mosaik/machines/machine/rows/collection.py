@@ -1,4 +1,4 @@
-"""The rows of one attribute, in a structure that is cheap to fork.
+"""The sorted rows of one container attribute, in a copy-on-write structure.
 
 Theory of operation
 -------------------
@@ -58,7 +58,7 @@ class _Leaf(msgspec.Struct, gc=False):
 
 
 class Collection:
-    """Rows in the order of their places.
+    """The rows of one container, ordered by their sort keys, which are called places.
 
     While `has_encoded_keys` or `has_encoded_values` is False, that column needs no decoding. `length` is the
     total length of the keys and values that are bytes or strings.

@@ -1,4 +1,4 @@
-"""`Rows`: all state of a `Machine` but its events, the changes that the log holds, and snapshots.
+"""`Rows` holds the encoded state of a `Machine` except its events, applies changes and writes snapshots.
 
 Each name has a *head*, which is a kind and a cell. For `VALUE`, the cell is the whole value. For the other
 kinds it is the empty container, and a `Collection` has the elements. An attribute without a head has its
@@ -46,7 +46,7 @@ _decode_columns: Final = msgspec.msgpack.Decoder(Columns).decode
 
 
 class Rows:
-    """The heads and the collections of a machine, by name."""
+    """The encoded attributes of a machine by name: a head for each, and a `Collection` for a container."""
 
     def __init__(self) -> None:
         self.heads: Final[dict[str, tuple[int, Cell]]] = {}

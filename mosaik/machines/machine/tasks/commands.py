@@ -1,6 +1,6 @@
 """The internal commands with which the leader and operators change tasks. See `lifecycle`.
 
-Each may be proposed twice, or reach a later leader. It checks the rows, and then does nothing.
+Each may be proposed twice, or reach a later leader. A repeated or stale command changes nothing.
 """
 
 from itertools import islice
@@ -18,7 +18,7 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The most tasks that one entry changes.
 BATCH: Final = 256
-#: An entry that logs calls again takes no further one after these bytes.
+#: `RetryTasks` stops at this many bytes of arguments.
 BATCH_BYTES: Final = 1 << 20
 
 
@@ -146,7 +146,7 @@ class CancelTasks(TaskCommand, frozen=True, tag="@cancel_tasks"):
 
 
 class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
-    """An operator retries those of up to `BATCH` tasks that have failed. Large ones end the entry early."""
+    """An operator retries the failed ones among up to `BATCH` tasks. It stops at `BATCH_BYTES`."""
 
     ids: list[str]
 

@@ -1,4 +1,4 @@
-"""`Access`: what the views of one command or query share."""
+"""`Access`, through which all views of one command or query decode and encode their values."""
 
 from collections.abc import Callable
 from threading import get_ident

@@ -1,4 +1,4 @@
-"""The view of a `deque`. Its places are consecutive, so a change in the middle moves the shorter side."""
+"""The view of a `deque`. Its rows are numbered in order, so a change in the middle moves the shorter side."""
 
 import operator
 import sys

@@ -1,4 +1,4 @@
-"""`Savepoint`: what takes back a command that another command has called.
+"""`Savepoint`, the undo log of a command that another command has called.
 
 Theory of operation
 -------------------
@@ -20,7 +20,7 @@ from mosaik.state_machine.values.object_state import states_within
 
 
 class Savepoint:
-    """The changes of one inner call. Instances of `views` add their own steps."""
+    """The steps that undo one inner call. Instances of the class `views` add their own steps."""
 
     __slots__ = ("_check", "_seen", "_views", "steps")
 

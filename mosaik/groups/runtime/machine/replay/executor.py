@@ -1,4 +1,4 @@
-"""The calls of a `StateMachine`, which runs every command on every replica."""
+"""Apply committed commands by calling a `StateMachine`, as every replica does."""
 
 from __future__ import annotations
 

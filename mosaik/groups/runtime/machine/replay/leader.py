@@ -1,4 +1,4 @@
-"""`ReplayLeader`, the `Leader` of a `StateMachine`."""
+"""`ReplayLeader`, which proposes the commands and timers of a `StateMachine` while this node leads."""
 
 from collections.abc import Callable, Sequence
 

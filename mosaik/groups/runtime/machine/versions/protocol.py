@@ -1,4 +1,4 @@
-"""The group's protocol version, which tells a leader that every member has a release of mosaik.
+"""The group's protocol version, which tells a leader the forms of log entry that every member can apply.
 
 Theory of operation
 -------------------
@@ -26,7 +26,7 @@ from mosaik.groups.runtime.port import CorePort
 
 
 class GroupProtocol:
-    """What the members of one group speak, as this node sees it. It only reads the port and the applier."""
+    """Finds the protocol version that all members support. It only reads the port and the applier."""
 
     def __init__(self, port: CorePort, applier: Applier) -> None:
         self._port = port

@@ -14,7 +14,7 @@ _RETRY_DELAY: Final = 0.1
 
 
 class Alarm:
-    """Proposes commands when they are due, one round at a time. Its turns also wake a quiescent group."""
+    """Proposes due commands, one batch at a time. Its deadlines also wake a quiescent group."""
 
     def __init__(self, turns: Turns, propose: Propose) -> None:
         self._turns = turns

@@ -84,7 +84,7 @@ class _Upgrade(NamedTuple):
 
 
 class Proposal(NamedTuple):
-    """Entries that must be appended at the position of their step, and the replies to send after that."""
+    """Entries to append at the log position for which they were evaluated, and the replies to send then."""
 
     kind: EntryKind
     payloads: Sequence[bytes]

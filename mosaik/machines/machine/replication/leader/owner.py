@@ -33,7 +33,7 @@ _ROUND: Final = 256
 
 
 class MachineLeader:
-    """The `Leader` of a `Machine`."""
+    """Runs the commands, timers and tasks of a `Machine` while this node leads."""
 
     runs_migrations = True
 

@@ -59,7 +59,7 @@ class _Run:
 
 
 class TaskWorker:
-    """Every member has this object."""
+    """Runs due tasks while this node leads."""
 
     def __init__(
         self,
