@@ -20,11 +20,17 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.digest import short
 from mosaik.errors import CodecError, ConfigError
+from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, machine_record_of
+from mosaik.primitives.machine_record import (
+    ROW_SCHEMA,
+    MachineRecord,
+    machine_record_of,
+    revision_of,
+)
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -192,6 +198,8 @@ def _require_fit(store: Store, old: LogIdentity, machine: StateMachine[Any, Any,
     record = _newest_record(store, old) if runner is not None else None
     if runner is None or record is None or ROW_SCHEMA not in dict(record.types):
         _require_decodable(store, old, machine)
+    elif revision_of(record) is None:
+        raise unpinned_error("in this log")
     elif refusals := describe_refusals(RowsCode(machine, runner).compare(record)):
         raise ConfigError(
             f"cannot rebind the log: {type(machine).__name__} does not fit its schema. Check [group] "

@@ -64,7 +64,6 @@ from mosaik.groups.clients.operator_protocol import (
     request_codec,
 )
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
-from mosaik.groups.config import LEASES_NEED_UPGRADE
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.machine.task_reports import TaskReport
@@ -449,8 +448,6 @@ class Operator:
         for name, value in changes.items():
             if type(value) not in (int, float) or not abs(value) <= _MAX_INTEGER:
                 raise ConfigError(f"{name} must be a finite number, not {value!r:.100}")
-        if "read_lease" in changes and "read_lease" not in (await self.status()).settings:
-            raise VersionNotInForce(LEASES_NEED_UPGRADE)  # 0.10 would call the name unknown.
         return await self._change(operations.Reconfigure(changes), dict[str, int | float])
 
     async def revoke(self, name: str) -> None:

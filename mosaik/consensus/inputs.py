@@ -207,13 +207,12 @@ class BootstrapGate(msgspec.Struct, frozen=True):
 
     If `closed`, an unbonded peer may be running this group, so neither propose nor accept a bootstrap. If
     `isolated`, no bootstrap address has answered, so do not bootstrap alone. `record` is the payload of the
-    ``BOOTSTRAPPED`` entry, should this replica append it. `allows_leases` is False beside mosaik 0.10.
+    ``BOOTSTRAPPED`` entry, should this replica append it.
     """
 
     closed: bool = False
     isolated: bool = False
     record: bytes = b""
-    allows_leases: bool = True
 
 
 class RecordFence(msgspec.Struct, frozen=True):

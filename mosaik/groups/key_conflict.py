@@ -11,7 +11,6 @@ from mosaik.encoding.records import fields_of, is_record
 from mosaik.errors import IdempotencyConflict
 from mosaik.state_machine.values.copying import copy_value
 
-#: The message of mosaik 0.10 starts like this too.
 _CONDITION: Final = "not applied: the idempotency key was used for a different command"
 #: The most values to examine, the most of those from one container, and the most fields to name.
 _MAX_VALUES: Final = 1000

@@ -79,7 +79,7 @@ class MachineHarness(Generic[C, Q, R]):
         #: The outcome of a run whose command waits for `upgrade`.
         self._outcome: Any = None
         self._load(factory)
-        self._record = self._code.successor(None, self._target(version), may_pin=True)
+        self._record = self._code.successor(None, self._target(version))
         if self._runner is not None:
             self._runner.start_cluster(0)
             self._code.enforce(self._record)
@@ -292,7 +292,7 @@ class MachineHarness(Generic[C, Q, R]):
         """
         target, record = self._target(version), self._record
         if target > self.version or self._code.has_changes(record):
-            record = self._code.successor(record, target, may_pin=True)
+            record = self._code.successor(record, target)
         self._put_in_force(record)
 
     def _target(self, version: int | None) -> int:
@@ -346,7 +346,7 @@ class MachineHarness(Generic[C, Q, R]):
         self._load(factory)
         self.machine.restore(iter(chunks))
         self._code.enforce(self._record)
-        self._put_in_force(self._code.amended(self._record, may_pin=True))
+        self._put_in_force(self._code.amended(self._record))
         if not rollout:
             self.upgrade(self.version)
 

@@ -286,8 +286,6 @@ async def reconfigure(operator: Operator, changes: dict[str, float], as_json: bo
 
     Durations are in seconds. The change is stored in the log and survives restarts. Leave the nodes'
     configuration files as they are, because the timeouts there are part of the group id.
-
-    read_lease needs mosaik 0.11 on every member. Once it has been on, no member can return to 0.10.
     """
     settings = await operator.reconfigure(**changes)
     table = format_table((name, f"{value:.10g}") for name, value in settings.items())

@@ -162,8 +162,7 @@ def _initial_settings(core: Core) -> GroupSettings:
     max_voters = max(core.parameters.max_voters, _expected_voters(core))
     own = core.parameters
     settings = GroupSettings(max_voters, own.reset_on_state_loss, key_limits=own.key_limits)
-    has_leases = own.read_lease and core.bootstrap.gate.allows_leases
-    return settings.with_read_lease(own.read_lease) if has_leases else settings
+    return settings.with_read_lease(own.read_lease) if own.read_lease else settings
 
 
 def _may_cluster_exist(core: Core) -> bool:

@@ -12,7 +12,6 @@ from mosaik.errors import GroupTerminated
 from mosaik.groups.bonds import interface
 from mosaik.groups.bonds.connection import SharedConnection
 from mosaik.groups.bonds.interface import BondTermination
-from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.bonds.wire import (
     BondMessage,
     Goodbye,
@@ -80,8 +79,7 @@ class Bond(interface.Bond):
     @property
     def awaits_declaration(self) -> bool:
         """True until the peer's `Declaration` has arrived, if it sends one."""
-        is_sent = bool(self.machine.declared) and self.protocol_version >= PROTOCOL_0_11
-        return is_sent and self.declaration is None
+        return bool(self.machine.declared) and self.declaration is None
 
     @property
     def id(self) -> Digest:

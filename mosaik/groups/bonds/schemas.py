@@ -8,11 +8,7 @@ below the one in force are not compared, because no new command uses them.
 
 A `Machine` replays no command, and its members may differ during a rollout. So they always bond, and each
 compares its code with the log. They exchange their *declarations* if the digests of those differ. The rest of
-this applies to a `Machine` only if one end runs mosaik 0.10, which states no declaration.
-
-The code of a `Machine` may have lost the commands of superseded versions, and after a restart neither peer
-may know yet which version is in force. So they compare only the newest version that both implement. Each
-compares the version in force with its log before it runs anything.
+this applies only to a plain `StateMachine`.
 
 On a difference, the acceptor adds its schema to its reply and closes the link. Only a peer that has
 proved the key and has the tickets gets that reply. The initiator can then name the command and the
@@ -67,13 +63,11 @@ class SchemaCheck:
         status: Callable[[], tuple[bytes, int]],
         *,
         auto_upgrade: bool,
-        newest_only: bool = False,
         declaration: MachineRecord | None = None,
     ) -> None:
         self._declaration = declaration
         self._encoded = b"" if declaration is None else machine_record_codec.encode(declaration)
         self._declared = self._encoded and bytes(Digest.hash(self._encoded))
-        self._newest_only = newest_only
         self._schemas = schemas
         self._digests = tuple(
             Digest.hash(msgspec.msgpack.encode(schema))[:_DIGEST_SIZE] if schema else b""
@@ -114,8 +108,7 @@ class SchemaCheck:
         """Return the lowest version in use whose schemas differ, or 0. Both ends get the same result."""
         if ours.declared and theirs.declared:
             return 0
-        newest = min(ours.version, theirs.version) if self._newest_only else 1
-        lowest = max(ours.in_force, theirs.in_force, newest)
+        lowest = max(ours.in_force, theirs.in_force)
         pairs = enumerate(zip(ours.digests, theirs.digests, strict=False), 1)
         differing = (at for at, (own, other) in pairs if own and other and own != other)
         return next((version for version in differing if version >= lowest), 0)
@@ -129,11 +122,6 @@ class SchemaCheck:
         """Remember that a peer has another schema for ``version``, and return the error."""
         difference = describe_difference(self.schema(version), schema, f"on peer {peer.short}")
         error = GroupMismatch.at(version, difference)
-        if self._declared:
-            error = GroupMismatch(
-                f"the commands were changed: {difference}. That peer runs mosaik 0.10. Upgrade mosaik "
-                "on every member with unchanged classes, and deploy the change afterwards"
-            )
         if peer in self._mismatches or len(self._mismatches) < _MAX_MISMATCHES:
             verified_in = theirs.cluster_id if theirs.in_force == version else b""
             self._mismatches[peer] = _Mismatch(error, verified_in)

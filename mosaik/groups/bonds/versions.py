@@ -34,7 +34,7 @@ class VersionRange(NamedTuple):
 
 #: The range of a peer that states none.
 FIRST: Final = VersionRange(1, 1)
-#: The version of mosaik 0.11. It adds messages, and entries that members of 0.10 cannot apply.
+#: The version of mosaik 0.11. The log of a plain `StateMachine` may still record 5.
 PROTOCOL_0_11: Final = 6
 #: The range of this release. Versions 1, 2 and 4 were never released, and 0.10 speaks 5.
-SUPPORTED: Final = VersionRange(5, PROTOCOL_0_11)
+SUPPORTED: Final = VersionRange(PROTOCOL_0_11, PROTOCOL_0_11)

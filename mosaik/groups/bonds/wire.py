@@ -48,7 +48,7 @@ class MachineInfo(msgspec.Struct, frozen=True, array_like=True):
             empty where the machine has no schema.
         in_force: The version in force after the last entry that it has applied.
         cluster_id: Its cluster, if it has verified its schema of that version against the log.
-        declared: The digest of its `Declaration`. It is empty for a `StateMachine`, and in mosaik 0.10.
+        declared: The digest of its `Declaration`. It is empty for a `StateMachine`.
     """
 
     version: MachineVersion = 1

@@ -177,7 +177,7 @@ class CancelTimer(_Operation, frozen=True, tag=8):
 
 
 class GetSchema(_Operation, frozen=True, tag=9):
-    """Report the schema in force, and which of some calls a timer or task holds. mosaik 0.10 lacks it."""
+    """Report the schema in force, and which of some calls a timer or task holds."""
 
     commands: tuple[str, ...] = ()
 
@@ -186,7 +186,7 @@ class GetSchema(_Operation, frozen=True, tag=9):
 
 
 class ListTasks(_Operation, frozen=True, tag=24):
-    """List the first tasks of a `Machine`. mosaik 0.10 lacks all operations on tasks."""
+    """List the first tasks of a `Machine`."""
 
     limit: int
     failed: bool

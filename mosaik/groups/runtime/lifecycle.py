@@ -71,6 +71,7 @@ from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.versions.code import require_stored_record
+from mosaik.groups.runtime.machine.versions.unpinned import refuse_unpinned
 from mosaik.groups.runtime.old_data import refuse_old_data
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.requests.owner import Requests
@@ -397,6 +398,7 @@ class RunningGroup:
     async def _refuse_old_data(self, opened: OpenedLog) -> None:
         stored, mark = opened.recovered, internals_of(self.machine).snapshot_mark
         await refuse_old_data(stored.hard_state, stored.snapshot, self._open_archive(opened), mark)
+        await refuse_unpinned(self.host.applier.code, opened)
 
     async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
         self.guard.earlier_cluster = await search_database(self.config, opened)

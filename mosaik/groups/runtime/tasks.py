@@ -3,8 +3,7 @@
 from itertools import islice
 from typing import Final
 
-from mosaik.errors import ConfigError, VersionNotInForce
-from mosaik.groups.bonds.versions import PROTOCOL_0_11
+from mosaik.errors import ConfigError
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.kind import TaskAccess
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
@@ -70,16 +69,5 @@ async def _execute(running: RunningGroup, commands: list[object]) -> int:
     """Submit commands one by one, so that those of the application get their turns."""
     count = 0
     for command in commands:
-        _require_leader_knows_tasks(running)
         count += (await running.requests.execute_in_session(command, None, None)).result
     return count
-
-
-def _require_leader_knows_tasks(running: RunningGroup) -> None:
-    leader = running.state.leader.value
-    bond = None if leader is None else running.bonds.get(leader)
-    if bond is not None and bond.protocol_version < PROTOCOL_0_11:
-        raise VersionNotInForce(
-            f"the leader {bond.remote.short} runs an older release of mosaik, which has no tasks. "
-            "Upgrade mosaik there, or use `mosaik leader transfer`"
-        )

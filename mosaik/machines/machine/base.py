@@ -393,7 +393,6 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             snapshot_mark=SNAPSHOT_MARK,
             measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
             max_command_bytes=MAX_COMMAND_BYTES,
-            retires_commands=True,
             commands=definition.command_calls,
             queries=definition.query_calls,
             read_older=self._mosaik_runner.read_command,

@@ -5,7 +5,7 @@ Theory of operation
 Frames show paths and source code, so the holder of a credential must not get them.
 
 * A command's site is an attribute of its `CommandFailed`, which the log holds. Members pass that on
-  without reading it, and some may run mosaik 0.10. So the leader leaves the frames out if the command
+  without reading it. So the leader leaves the frames out if the command
   came with a credential. Sessions and idempotency keys belong to one caller, so no other gets that result.
 * A query's site is part of the reply, and the member that ran the query knows its client.
 * A task's site is in its row. Members remove the frames when they answer an operator with a credential.

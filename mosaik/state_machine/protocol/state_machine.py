@@ -134,7 +134,6 @@ class Internals(NamedTuple):
         isolates_queries: False if `query` runs no code of the application, and uses no context variable.
         measure: Returns the size of the state. It must be quick.
         max_command_bytes: The largest encoded command, if that is less than an entry can hold.
-        retires_commands: True if the code may lack the commands of superseded versions.
         commands: The commands of a `Machine`, whose peers and clients may have others.
         queries: Likewise its queries.
         read_older: Decodes a command of older code, which the command type alone may refuse.
@@ -162,7 +161,6 @@ class Internals(NamedTuple):
     isolates_queries: bool = True
     measure: Callable[[], StateSize] = StateSize
     max_command_bytes: int | None = None
-    retires_commands: bool = False
     commands: Calls | None = None
     queries: Calls | None = None
     read_older: Callable[[bytes], Any] | None = None

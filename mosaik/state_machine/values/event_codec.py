@@ -6,16 +6,13 @@ An event is plain MessagePack, with its sets and dicts sorted. A time that would
 written as text with a note; see `mosaik.encoding.clocks`. The note also tells a watcher without
 a type that the text is a `datetime`.
 
-A watcher of mosaik 0.10 without a type would get that text where it used to get a `datetime`. So a map with
-such a time has its entries twice: with the texts, and then with timestamps. MessagePack decoders keep the
-last value of a key, and this one reads the first half.
+mosaik 0.11.0 writes the entries of a map with such a time twice: with the texts, and then with timestamps.
+The decoder reads the first half.
 """
 
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, time
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -50,38 +47,24 @@ def _as_text(part: Any) -> Any:
     return part
 
 
-def _encoder(adapt: Callable[[Any], Any] | None) -> Callable[[Any], bytes]:
-    def to_supported(part: Any) -> Any:
-        """Convert what msgspec lacks to what a watcher can decode."""
-        items: Any = part
-        if is_text_class(part.__class__):
-            return labelled_text(part)
-        if isinstance(part, deque):
-            return msgspec.Raw(encode(list(items)))
-        if isinstance(part, Table):
-            return msgspec.Raw(encode(dict(items.items())))
-        return to_plain(part)
-
-    plain = msgspec.msgpack.Encoder(enc_hook=to_supported).encode
-    encode = partial(encode_canonical, encode=plain, adapt=adapt)
-    return encode
+def _to_supported(part: Any) -> Any:
+    """Convert what msgspec lacks to what a watcher can decode."""
+    items: Any = part
+    if is_text_class(part.__class__):
+        return labelled_text(part)
+    if isinstance(part, deque):
+        return msgspec.Raw(encode_event_value(list(items)))
+    if isinstance(part, Table):
+        return msgspec.Raw(encode_event_value(dict(items.items())))
+    return to_plain(part)
 
 
-_encode_with_texts: Final = _encoder(_as_text)
-_encode_with_timestamps: Final = _encoder(None)
+_encode_plain: Final = msgspec.msgpack.Encoder(enc_hook=_to_supported).encode
 
 
 def encode_event_value(value: object) -> bytes:
     """Encode the value of an event. It raises as msgspec does."""
-    exact = _encode_with_texts(value)
-    if find_note(exact) is None:
-        return exact
-    is_map, first = split_encoded(exact)
-    if is_map and first:
-        second = split_encoded(_encode_with_timestamps(value))[1]
-        if second and first != second and first[::2] == second[::2]:
-            return _as_map(first + second)
-    return exact
+    return encode_canonical(value, encode=_encode_plain, adapt=_as_text)
 
 
 class EventDecoder:

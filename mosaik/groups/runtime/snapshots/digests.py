@@ -10,7 +10,7 @@ judges only itself; see `mosaik.groups.runtime.fence`.
 
 In mosaik 0.9 each member encoded the emitted events with its own code, so those may differ between healthy
 members. Events therefore have their own half of the digest, which does not outvote a member while
-`Internals.may_hold_old_events` is true. Members of 0.10.0 send the same digests, and judge by the state.
+`Internals.may_hold_old_events` is true.
 
 Snapshot policies are local, so the members must be brought to take snapshots at the same index. When the
 leader's snapshot is due, it announces its commit index as a *snapshot point*. No member has applied more

@@ -18,7 +18,7 @@ class Defaults(NamedTuple):
     Attributes:
         fields: By class and name.
         unrecorded: The attributes whose defaults are too large for the record. They always have rows.
-        lost: Those of them whose default is another in this code. Only mosaik 0.10 can remove their rows.
+        lost: Those of them whose default is another in this code. Only mosaik 0.10 could remove their rows.
         former_names: Those of `Classes`. Rows need them just as they need the defaults.
     """
 

@@ -12,8 +12,8 @@ case, so a command that is rejected does not fire again.
 
 If the command *fails*, the effects also set the timer again, with a delay that doubles up to a limit. It thus
 moves behind every timer that is due. A row of another collection, at the timer's new place, counts the
-failures, and is removed with the timer. These are ordinary changes, which a member of 0.10 applies too.
-A leader of that release leaves the row behind when it removes the timer, so a row without a timer is ignored.
+failures, and is removed with the timer.
+A leader of mosaik 0.10 left the row behind when it removed the timer, so a row without a timer is ignored.
 """
 
 from collections.abc import Callable, Iterator

@@ -177,7 +177,7 @@ class DeclaredState:
             return ""
 
     def _fingerprinted_classes(self, version: int) -> Classes:
-        """Return the classes as mosaik 0.10 has them, which compares fingerprints too."""
+        """Return the classes with which every release has computed the recorded fingerprints."""
         if version not in self._fingerprinted:
             self._fingerprinted[version] = _without_retired(self._new_classes(), version)
         return self._fingerprinted[version]

@@ -17,7 +17,7 @@ class CommandStatus(IntEnum):
     FAILED = 2
     #: It needs a version that is not in force, and did not run. The result is the message in UTF-8.
     TOO_NEW = 3
-    #: It failed, and did not use up its idempotency key, as `FAILED` does. mosaik 0.10 stops at this number.
+    #: It failed, and did not use up its idempotency key, as `FAILED` does.
     FAILED_KEY_UNUSED = 4
 
     @property

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from typing import NamedTuple
 
 from mosaik.encoding.records import NEVER, fields_of, is_record, retired_of
 from mosaik.errors import ConfigError
@@ -16,16 +15,6 @@ from mosaik.machines.machine.views.access import Access
 from mosaik.schema.calls.names import name_in
 from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.shapes import UnsupportedValue
-
-
-class Rewrite(NamedTuple):
-    """Whether values are written again if their class has a new name, or a new field without `Since`.
-
-    The latter is needed only until the log records the defaults of fields.
-    """
-
-    renamed: bool
-    extended: bool
 
 
 def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
@@ -52,14 +41,15 @@ def require_timers_fit(definition: Definition, rows: Rows, version: int) -> None
 
 
 def remove_retired(
-    workspace: Workspace, rows: Rows, version: int, check: Callable[[], None], rewrite: Rewrite
+    workspace: Workspace, rows: Rows, version: int, check: Callable[[], None], *, renames: bool
 ) -> list[Change]:
     """Return the changes that remove the retired attributes and fields. Raise for undeclared ones.
 
-    `workspace` is that of the migration, whose codec leaves the retired fields out.
+    `workspace` is that of the migration, whose codec leaves the retired fields out. With `renames`,
+    values whose class has a new name are written again too.
     """
     access = Access(rows, workspace.codec, check, is_query=False)
-    stale = list(_stale_headers(workspace.classes, rows, version, rewrite))
+    stale = list(_stale_headers(workspace.classes, rows, version, renames=renames))
 
     def is_stale(cell: Cell) -> bool:
         return type(cell) is bytes and any(each in cell for each in stale)
@@ -103,7 +93,7 @@ def remove_retired(
     return changes + intern_headers(rows, access.headers)
 
 
-def _stale_headers(classes: Classes, rows: Rows, version: int, rewrite: Rewrite) -> Iterator[bytes]:
+def _stale_headers(classes: Classes, rows: Rows, version: int, *, renames: bool) -> Iterator[bytes]:
     """Yield the id of each header whose values must be written again."""
     for names, _, _ in rows.collections[HEADERS].scan() if HEADERS in rows.collections else ():
         for name in names:
@@ -113,8 +103,6 @@ def _stale_headers(classes: Classes, rows: Rows, version: int, rewrite: Rewrite)
                 fields = fields_of(layout.shape.cls) if is_record(layout.shape.cls) else ()
                 retired = {each.name for each in fields if each.retired <= version}
                 has_retired = bool(retired - {each.name for each in layout.added})
-                is_extended = any(it.since == 1 and it.name not in retired for it in layout.added)
-                is_renamed = rewrite.renamed and classes.is_renamed(header)
-                is_outdated = is_renamed or (rewrite.extended and is_extended)
-                if layout.removed or has_retired or is_outdated:
+                is_renamed = renames and classes.is_renamed(header)
+                if layout.removed or has_retired or is_renamed:
                     yield name

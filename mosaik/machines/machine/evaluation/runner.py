@@ -68,7 +68,6 @@ from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.machines.machine.evaluation.retirement import (
-    Rewrite,
     remove_retired,
     require_timers_fit,
 )
@@ -84,7 +83,7 @@ from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
 from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
-from mosaik.primitives.machine_record import MachineRecord, revision_of
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -186,8 +185,7 @@ class Runner:
     def results(self) -> ResultCodec:
         machine = self._machine
         declared = machine.command_type, machine.query_type, machine.result_type
-        # A member of mosaik 0.10 cannot repeat a result that has a field which its class lacks.
-        return ResultCodec(declared, omits_since=revision_of(self.record) is None)
+        return ResultCodec(declared, omits_since=False)
 
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """From now on, only effects change the state. The arguments are called for queries."""
@@ -553,14 +551,13 @@ class Runner:
 
         state, reached = self.definition.state, draft.rows.value(MIGRATED, 1)
         new_workspace = partial(Workspace, state, defaults=self._defaults)
-        version, is_pinned = record.version, revision_of(record) is not None
+        version = record.version
         indexed = indexes_in_force(state.indexes, record, has_peers=self.is_replica)
 
         def clean(workspace: Workspace, each: int) -> None:
-            # The code of an earlier version may lack the new names and fields.
+            # The code of an earlier version may lack the new names.
             is_newest = each == self._machine.version
-            rewrite = Rewrite(renamed=is_newest, extended=is_newest and not is_pinned)
-            add(remove_retired(workspace, draft.rows, each, budget.check, rewrite))
+            add(remove_retired(workspace, draft.rows, each, budget.check, renames=is_newest))
 
         add(self._prepare_tasks(draft, record, context.time_ms))
         if (origin := draft.rows.value(ORIGIN)) is not None:

@@ -17,6 +17,7 @@ from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
+from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
 from mosaik.machines.machine.evaluation.retirement import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication import recording
@@ -68,19 +69,15 @@ class RowsCode(MachineCode):
             super().record(version), types=self._types if version == self.version else ()
         )
 
-    def successor(
-        self, previous: MachineRecord | None, version: int, *, may_pin: bool
-    ) -> MachineRecord:
-        pin = may_pin or (previous is not None and revision_of(previous) is not None)
+    def successor(self, previous: MachineRecord | None, version: int) -> MachineRecord:
         structure = self.record(version)
         if previous is not None:
-            structure = recording.with_barrier(structure, previous, may_add=may_pin)
+            structure = recording.with_barrier(structure, previous)
             previous = self._own_part(previous)
-        return recording.successor(self._definition, structure, previous, pin=pin)
+        return recording.successor(self._definition, structure, previous)
 
-    def amended(self, record: MachineRecord, *, may_pin: bool) -> MachineRecord:
-        is_due = self.describes(record) and (may_pin or revision_of(record) is not None)
-        return self._amended(record) if is_due else record
+    def amended(self, record: MachineRecord) -> MachineRecord:
+        return self._amended(record) if self.describes(record) else record
 
     def _amend(self, record: MachineRecord) -> MachineRecord:
         return recording.amended(self._definition, record)
@@ -94,7 +91,7 @@ class RowsCode(MachineCode):
 
     @cached_property
     def declaration(self) -> MachineRecord:  # pyright: ignore[reportIncompatibleMethodOverride]
-        return with_protocol(self.successor(None, self.version, may_pin=True), SUPPORTED.highest)
+        return with_protocol(self.successor(None, self.version), SUPPORTED.highest)
 
     def can_complete(self, record: MachineRecord) -> bool:
         """Return True if a record lacks a schema of commands or of rows that this code can supply."""
@@ -103,8 +100,15 @@ class RowsCode(MachineCode):
         is_newest = record.version == self.version
         return is_newest and all(path != ROW_SCHEMA for path, _ in record.types)
 
+    def is_unpinned(self, record: MachineRecord) -> bool:
+        # After a rebind, the record has another signature.
+        is_of_rows = self.describes(record) or ROW_SCHEMA in dict(record.types)
+        return is_of_rows and bool(record.schema) and revision_of(record) is None
+
     def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         self.require_version(record.version, where)
+        if self.is_unpinned(record):
+            return unpinned_error(where)
         if not self.describes(record) or record == self.declaration:
             return None
         if not (refusals := describe_refusals(self.compare(record))):

@@ -3,7 +3,7 @@
 import reprlib
 from collections.abc import Iterator
 from enum import Enum
-from typing import Any, Final
+from typing import Any
 
 from mosaik.encoding.records import RecordField
 from mosaik.machines.machine.declarations.state import DeclaredState
@@ -15,19 +15,9 @@ from mosaik.primitives.machine_record import (
     ROW_SCHEMA,
     ZONE_CLASS,
     MachineRecord,
-    revision_of,
 )
 from mosaik.schema.change import SchemaChange, Verdict, addition, needs_mark
 from mosaik.state_machine.values.forms import find_obstacle
-
-_UNPINNED: Final = (
-    "The log is from mosaik 0.10, which did not record that default, so the stored state would change. "
-    "Restore it. It is free to change once every member has run it with this release of mosaik"
-)
-_COMPUTED: Final = (
-    "If it is computed, as by now() or uuid4(), write its first value as a constant; `mosaik state "
-    "show` reads the state of a backup"
-)
 
 
 class StateComparison:
@@ -55,11 +45,8 @@ class StateComparison:
         yield from self._changed_types()
         yield from self._changed_forms()
         yield from self._additions()
-        if revision_of(self._record) is not None:
-            yield from self._varying_private_defaults()
+        yield from self._varying_private_defaults()
         yield from self._retirements()
-        if revision_of(self._record) is None:
-            yield from self._unrecorded_attribute_defaults()
         yield from self._unrecorded_field_defaults()
         yield from self._edited_defaults()
 
@@ -207,16 +194,8 @@ class StateComparison:
                     f"version={self._next}",
                 )
 
-    def _unrecorded_attribute_defaults(self) -> Iterator[SchemaChange]:
-        own = self._state.default_fingerprints(self._record.version)
-        changed = [name for name, it in self._record.defaults if own.get(name, it) != it]
-        for name in sorted({each.partition("(")[0] for each in changed}):
-            text = f"the default of {self._machine}.{name} was changed"
-            yield needs_mark(text, f"{_UNPINNED}. {_COMPUTED}")
-
     def _unrecorded_field_defaults(self) -> Iterator[SchemaChange]:
-        is_pinned = revision_of(self._record) is not None
-        advice = "It is too large for the log to record. Restore it" if is_pinned else _UNPINNED
+        advice = "It is too large for the log to record. Restore it"
         for cls, field in self._theirs.fields():
             recorded = self._theirs.parts[cls].get(field.name)
             if not recorded or (cls, field.name) in self._defaults.fields:

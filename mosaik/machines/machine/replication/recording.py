@@ -11,10 +11,8 @@ may leave out. The two change at different times:
   of a part that is not in force, by leaving it out, so even that must not change. Older code ignores such a
   default, and the next `successor` drops it if the part was rolled back.
 
-mosaik 0.10 reads rows with the defaults of its code, and refuses code whose fingerprints differ from the
-record's. So a record also has the fingerprints of the recorded defaults, and a group can go back to 0.10.
-That ends with the first change of the structure: `with_barrier`. Even with code that has the change, 0.10
-would ignore the recorded defaults of arguments, and not hold the calls of a removed task after a restore.
+A record also has the fingerprints of the recorded defaults, as those of mosaik 0.11.0 do. From the first
+change of the structure on, it lists a class that makes 0.10 refuse the data: `with_barrier`.
 """
 
 import dataclasses
@@ -64,15 +62,13 @@ _Field = tuple[Any, RecordField]
 
 
 def successor(
-    definition: Definition, structure: MachineRecord, previous: MachineRecord | None, *, pin: bool
+    definition: Definition, structure: MachineRecord, previous: MachineRecord | None
 ) -> MachineRecord:
     """Return a record with this code's ``structure``, and the defaults that ``previous`` has fixed."""
     state, version = definition.state, structure.version
     defaults = OF_CODE if previous is None else read_defaults(state, previous)
     schema = state.schema_of(structure)
     fields = [*_omitted_fields(state, schema, previous, defaults)]
-    if not pin:  # mosaik 0.10 would not read the recorded defaults.
-        fields = [(cls, field) for cls, field in fields if field.since > 1]
     hashes = tuple(sorted(state.default_fingerprints(version, defaults).items()))
     record = _with_fingerprints(state, replace(structure, defaults=hashes), fields, defaults)
     # An attribute that always has rows has no default to carry over.
@@ -83,8 +79,6 @@ def successor(
         )
     workspace = Workspace(state, schema, version, defaults)
     names = schema.attributes - defaults.unrecorded
-    if not pin:
-        return _with_values(record, workspace, schema, names, (), defaults)
     record = _with_forms(record, schema, schema if previous is None else state.schema_of(previous))
     if previous is not None:  # Not in a declaration: they may depend on the host.
         fields += schema.private_fields()
@@ -96,31 +90,22 @@ def successor(
     return with_revision(record, (revision_of(previous) or 0) + is_changed)
 
 
-def with_barrier(
-    structure: MachineRecord, previous: MachineRecord, *, may_add: bool
-) -> MachineRecord:
+def with_barrier(structure: MachineRecord, previous: MachineRecord) -> MachineRecord:
     """Make mosaik 0.10 refuse a structure that differs from the previous one, and every later one."""
     path, types = ROW_SCHEMA + BARRIER_CLASS, dict(previous.types)
     is_changed = ROW_SCHEMA in types and structure_of(structure) != structure_of(previous)
-    if path in types or (may_add and is_changed):
+    if path in types or is_changed:
         return replace(structure, types=(*structure.types, (path, "{}")))
     return structure
 
 
 def amended(definition: Definition, record: MachineRecord) -> MachineRecord:
-    """Return a record pinned, and with the defaults of all that this code adds to it."""
+    """Return a record with the defaults of all that this code adds to it."""
     state, version = definition.state, record.version
     defaults, schema = read_defaults(state, record), state.schema_of(record)
     declared = {name for name, it in state.attributes.items() if version < retired_of(it.of)}
     names = declared - defaults.attributes.keys() - defaults.unrecorded
     fields = [(cls, field) for cls, field in schema.absent_fields() if version < field.retired]
-    if revision_of(record) is None:
-        fields = [*_omitted_fields(state, schema, record, defaults)]
-        # Those of mosaik 0.10 may be of other code than that on which the members agree.
-        fingerprints = [it for it in record.defaults if not it[0].startswith(ATTRIBUTE_DEFAULT)]
-        record = with_revision(replace(record, defaults=tuple(fingerprints)), 0)
-        unchecked = [(cls, it) for cls, it in fields if not schema.parts[cls].get(it.name)]
-        record = _with_fingerprints(state, _with_forms(record, schema, schema), unchecked, defaults)
     fields += schema.private_fields()
     fields = [(cls, field) for cls, field in fields if (cls, field.name) not in defaults.fields]
     calls = _pending_call_defaults(definition, record)
@@ -136,7 +121,7 @@ def is_outdated(definition: Definition, record: MachineRecord) -> bool:
     """Return True if a record lacks a form of this code, or has a default of something that it lacks."""
     state = definition.state
     schema = state.schema_of(record)
-    if revision_of(record) is not None and _with_forms(record, schema, schema) != record:
+    if _with_forms(record, schema, schema) != record:
         return True
     pending = call_defaults_of(record).keys() - dict(record.schema).keys()
     keys = {field_key(schema, *each) for each in (*schema.fields(), *schema.private_fields())}

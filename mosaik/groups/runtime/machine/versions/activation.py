@@ -41,7 +41,6 @@ from mosaik.encoding.codec import Codec
 from mosaik.errors import ApplyError, CodecError, FrameTooLarge, Rejected, VersionNotInForce
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
-from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Upgrade
@@ -53,7 +52,6 @@ from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import (
     MachineRecord,
     machine_record_codec,
-    revision_of,
     structure_of,
     with_protocol,
 )
@@ -162,7 +160,6 @@ class Activation:
             self._code.schemas,
             self._status,
             auto_upgrade=auto_upgrade,
-            newest_only=internals_of(applier.machine).retires_commands,
             declaration=self._code.declaration,
         )
         self._proposal: _Proposal | None = None
@@ -206,22 +203,20 @@ class Activation:
         protocol = self.protocol.common_to(bonds)
         declared = [bond.declaration for bond in bonds if bond.declaration is not None]
         if (choice := (version, protocol, declared)) != self._initial[0]:
-            record = with_protocol(self._first_record(version, protocol, declared), protocol)
+            record = with_protocol(self._first_record(version, declared), protocol)
             self._initial = choice, machine_record_codec.encode(record)
         return self._initial[1]
 
-    def _first_record(
-        self, version: int, protocol: int, declared: list[MachineRecord]
-    ) -> MachineRecord:
+    def _first_record(self, version: int, declared: list[MachineRecord]) -> MachineRecord:
         """A group may start during a rollout. Older code could not join it with this code's schema."""
-        code, may_pin = self._code, protocol >= PROTOCOL_0_11
-        if code.declaration is None or not may_pin:
-            return code.successor(None, version, may_pin=False)
+        code = self._code
+        if code.declaration is None:
+            return code.successor(None, version)
         if version == code.version and all(each == code.declaration for each in declared):
             return code.declaration
         candidates = [each for each in (code.declaration, *declared) if each.version == version]
         if not candidates:
-            return code.successor(None, version, may_pin=True)
+            return code.successor(None, version)
         # If none fits, this node stops. Its own record of that version would not limit what it stores.
         fitting = [each for each in candidates if not describe_refusals(code.compare(each))]
         return max(fitting or candidates, key=lambda each: _count_additions(code.compare(each)))
@@ -394,25 +389,23 @@ class Activation:
         code, record = self._code, self._applier.machine_record
         is_complete = not code.can_complete(record)
         is_newest = record.version == code.version and not code.has_changes(record)
-        is_pinned = code.declaration is None or revision_of(record) is not None
         members = self.members(view).values()
         bonded = [info for info in members if info is not None]
-        is_settled = is_complete and is_newest and is_pinned and self.protocol.is_newest
+        is_settled = is_complete and is_newest and self.protocol.is_newest
         if is_settled or len(bonded) < len(members):
-            return code.amended(record, may_pin=False)
+            return code.amended(record)
         rollout, protocol = self.rollout(view), self.protocol.to_record()
         self._log_conflict(rollout.describe_conflict())
         is_wanted = is_requested or (not self.failure and all(it.auto_upgrade for it in bonded))
         version = (
             max(record.version, min(it.version for it in bonded)) if is_wanted else record.version
         )
-        may_pin = rollout.may_pin and protocol >= PROTOCOL_0_11
-        adds = is_wanted and may_pin and code.has_changes(record)
+        adds = is_wanted and code.has_changes(record)
         if rollout.is_unanimous and (version > record.version or adds or not is_complete):
-            record = code.successor(record, version, may_pin=may_pin)
+            record = code.successor(record, version)
         else:
             # Code of a later version could not rebuild all that the record in force holds.
-            record = code.amended(record, may_pin=may_pin)
+            record = code.amended(record)
         return with_protocol(record, protocol)
 
     def _log_conflict(self, conflict: str) -> None:

@@ -58,16 +58,11 @@ class MachineCode:
         """Return the schema of a version, without any default."""
         return MachineRecord(version, self._signature, self.schemas[version - 1])
 
-    def successor(
-        self, previous: MachineRecord | None, version: int, *, may_pin: bool
-    ) -> MachineRecord:
-        """Return the record that puts this code's schema of a version in force, or starts a group with it.
-
-        ``may_pin`` says that every member has this release of mosaik, and the same defaults.
-        """
+    def successor(self, previous: MachineRecord | None, version: int) -> MachineRecord:
+        """Return the record that puts this code's schema of a version in force, or starts a group with it."""
         return self.record(version)
 
-    def amended(self, record: MachineRecord, *, may_pin: bool) -> MachineRecord:
+    def amended(self, record: MachineRecord) -> MachineRecord:
         """Return the record in force with the defaults that it lacks. Every member can apply that."""
         return record
 
@@ -87,6 +82,10 @@ class MachineCode:
     def can_complete(self, record: MachineRecord) -> bool:
         """Return True if a record lacks a schema that this code can supply."""
         return not self.describes(record) and bool(self.schemas[record.version - 1])
+
+    def is_unpinned(self, record: MachineRecord) -> bool:
+        """Return True for a record of a `Machine` that does not fix its defaults; see `unpinned`."""
+        return False
 
     def require_version(self, version: int, where: str) -> None:
         """Raise `GroupMismatch` unless this code implements a version that is in force ``where``."""

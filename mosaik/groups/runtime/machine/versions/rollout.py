@@ -6,10 +6,7 @@ from typing import Final
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import (
-    ATTRIBUTE_DEFAULT,
-    FIELD_DEFAULT,
     MachineRecord,
-    revision_of,
     structure_of,
 )
 from mosaik.schema.change import Verdict
@@ -20,7 +17,7 @@ _MAX_NAMED: Final = 3
 class Rollout:
     """The declarations of the connected members, this node among them, while ``record`` is in force.
 
-    A member declares nothing if it runs mosaik 0.10 or a plain `StateMachine`.
+    A member declares nothing if it runs a plain `StateMachine`.
     """
 
     def __init__(
@@ -31,7 +28,6 @@ class Rollout:
     ) -> None:
         self._code = code
         self._record = record
-        self._silent = [peer for peer, each in declared.items() if each is None]
         self._declared = {peer: each for peer, each in declared.items() if each is not None}
         self._structures = {peer: structure_of(each) for peer, each in self._declared.items()}
 
@@ -41,40 +37,18 @@ class Rollout:
         return len({*self._structures.values()}) <= 1
 
     @property
-    def may_pin(self) -> bool:
-        """True if every member reads rows with the record's defaults, or would with this code's."""
-        return not self._silent and not self._differing_defaults()
-
-    @property
     def has_changes(self) -> bool:
         """True if some member has a change that is not recorded."""
         return self._code.has_changes(self._record) or not self.is_unanimous
 
-    def _differing_defaults(self) -> list[str]:
-        """Name the defaults on which the members differ, unless the log has fixed them."""
-        if revision_of(self._record) is not None:
-            return []
-        first: dict[str, str] = {}
-        items = [item for each in self._declared.values() for item in each.defaults]
-        names = {name for name, value in items if first.setdefault(name, value) != value}
-        return sorted({name.lstrip(ATTRIBUTE_DEFAULT + FIELD_DEFAULT + ":") for name in names})
-
     def describe_obstacles(self) -> str:
         """Say which members keep this node's changes from being recorded, or return ""."""
-        if not self.is_unanimous:
-            return self._describe_differences()
-        if not self._code.has_changes(self._record):
-            return ""
-        if self._silent:
-            return ", ".join(f"{peer.short} runs mosaik 0.10" for peer in self._silent)
-        return self.describe_conflict()
+        return "" if self.is_unanimous else self._describe_differences()
 
     def describe_conflict(self) -> str:
         """Describe a difference that is more than a rollout in progress, or return ""."""
         if len({*self._structures.values()} - {structure_of(self._record)}) > 1:
             return self._describe_differences()
-        if names := self._differing_defaults() if self.is_unanimous else []:
-            return f"the members have different defaults for {', '.join(names[:_MAX_NAMED])}"
         return ""
 
     def _describe_differences(self) -> str:

@@ -23,9 +23,9 @@ running, and gets its answer when it is applied.
 reaches the caller from the applied log. Queries, watches and snapshots see only the applied state. If the
 entry is lost, the next leader runs the command again: it takes effect once, but may run several times.
 
-**A failure leaves its idempotency key unused.** Every member computes the table of keys, and those of 0.10
-record the key of any command that ran. So the entry says which applies, and until all members have upgraded,
-a failure uses up its key. It always uses up its sequence number, so one call has one outcome.
+**A failure leaves its idempotency key unused.** Every member computes the table of keys, and in logs
+of mosaik 0.10 a failure used up its key. So the entry says which applies. A failure always uses up its
+sequence number, so one call has one outcome.
 
 **Order.** Batches wait in one queue, and are accepted in parts of one slice each. If one cannot be
 appended, the whole queue is refused, so that nothing overtakes it. The senders then retry.
@@ -95,8 +95,7 @@ class Proposal(NamedTuple):
 class Evaluator:
     """The queue of commands at the leader of a `Machine`. It only reads the applier.
 
-    ``spawn`` runs a function on another thread, and causes a step when that has returned. ``allows``
-    is `GroupProtocol.allows`.
+    ``spawn`` runs a function on another thread, and causes a step when that has returned.
     """
 
     def __init__(
@@ -106,7 +105,6 @@ class Evaluator:
         applier: Applier,
         spawn: Callable[[Callable[[], None]], None],
         on_failed: FailureHandler,
-        allows: Callable[[int], bool],
         traces: TraceTable | None = None,
     ) -> None:
         self._name = type(machine).__name__
@@ -115,7 +113,7 @@ class Evaluator:
         self._spawn = spawn
         slow: dict[Hashable, None] = {}
         self._new_tip = partial(
-            Tip, machine, runner, applier, slow, on_failed, allows, traces or TraceTable()
+            Tip, machine, runner, applier, slow, on_failed, traces or TraceTable()
         )
         #: The cluster and the term in which this node is the leader.
         self._office: tuple[bytes, int] | None = None

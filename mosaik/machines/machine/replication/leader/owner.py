@@ -12,7 +12,6 @@ from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import Propose, Upgrade
-from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -54,9 +53,8 @@ class MachineLeader:
         #: after a few restarts it is the first in the schedule, where an operator finds it.
         self._round_size = 1
         self._worker = TaskWorker(port, runner, applier, propose)
-        allows = GroupProtocol(port, applier).allows
         self.evaluator: Final = Evaluator(
-            machine, runner, applier, self._spawn, self._on_failed, allows, port.traces
+            machine, runner, applier, self._spawn, self._on_failed, port.traces
         )
         self._resigned_term = 0
         self._owes_pause = False

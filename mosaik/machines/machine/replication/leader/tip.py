@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from mosaik.consensus import Position
 from mosaik.errors import AdditionNotInForce, CodecError, CommandFailed, VersionNotInForce
-from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.columns import Commands
 from mosaik.groups.runtime.machine.executor import Executor
@@ -48,7 +47,7 @@ class Tip(Executor):
     """A copy of the applied state, which commands advance ahead of their commit.
 
     Create it when the whole log is applied. ``slow`` outlives it, and holds the commands that must not run
-    on this node again. ``allows`` is `GroupProtocol.allows`.
+    on this node again.
 
     Attributes:
         index: The last entry that it includes.
@@ -61,7 +60,6 @@ class Tip(Executor):
         applier: Applier,
         slow: dict[Hashable, None],
         on_failed: FailureHandler,
-        allows: Callable[[int], bool],
         traces: TraceTable,
     ) -> None:
         # The new table has no observers, which would acknowledge a command before its commit.
@@ -74,7 +72,6 @@ class Tip(Executor):
         self._runner = runner
         self._slow = slow
         self._on_failed = on_failed
-        self._allows = allows
         self._traces = traces
         self._draft = runner.fork()
         self._forked_at = applier.applied_bytes
@@ -139,14 +136,9 @@ class Tip(Executor):
             (run.session, run.sequence + at) for run in self._runs for at in range(run.count)
         )
         for command, context in zip(commands, self._contexts(entries), strict=True):
-            effects, logged, error = isolated(evaluate, command, context, next(numbers, None))
+            effects, logged, _ = isolated(evaluate, command, context, next(numbers, None))
             if self._key and effects.status is CommandStatus.FAILED:
-                logged = self._leave_key_unused(effects) or logged
-            if self._key and isinstance(error, AdditionNotInForce):
-                # A member may run mosaik 0.10, which leaves the key of only this status unused.
-                effects, logged, _ = _without_changes(
-                    CommandStatus.TOO_NEW, text_of(error).encode()
-                )
+                logged = self._leave_key_unused(effects)
             self._effects[context.cursor.index] = logged
             self._size += len(logged)
             if effects.status is CommandStatus.TOO_NEW:
@@ -158,10 +150,8 @@ class Tip(Executor):
                 break
         return results
 
-    def _leave_key_unused(self, failure: CommandEffects) -> bytes | None:
-        """Return effects that let a repeat run again, unless some member would record the key anyway."""
-        if not self._allows(PROTOCOL_0_11):
-            return None
+    def _leave_key_unused(self, failure: CommandEffects) -> bytes:
+        """Return effects that let a repeat run again."""
         self._key = b""
         return encode_effects(replace(failure, status=CommandStatus.FAILED_KEY_UNUSED))
 

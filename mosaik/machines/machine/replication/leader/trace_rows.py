@@ -5,9 +5,9 @@ Theory of operation
 A timer or task of a traced command has a row with the same place and key in a second collection. The leader
 derives the changes of these rows from a command's effects, once the outcome is decided, and adds them if the
 entry has room. So they count towards no limit of the application. They are ordinary changes, which every
-member applies, also one of 0.10. A collection is dropped with its last row.
+member applies. A collection is dropped with its last row.
 
-A row may outlive its owner, for example under a leader of 0.10. It is removed when it has become the first.
+A row may outlive its owner, for example if mosaik 0.10 once led. It is removed when it has become the first.
 """
 
 from collections.abc import Callable, Sequence
