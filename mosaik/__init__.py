@@ -44,7 +44,7 @@ from mosaik.errors import (
 if TYPE_CHECKING:
     from mosaik.client import Client
     from mosaik.client.operator import Operator
-    from mosaik.encoding.records import Retired, Since
+    from mosaik.encoding.records import Retired, Since, StoredAs
     from mosaik.groups import (
         ConsensusConfig,
         Consistency,
@@ -97,6 +97,7 @@ __all__ = [
     "IdempotencyConflict",
     "Retired",
     "Since",
+    "StoredAs",
     "Table",
     "SnapshotPolicy",
     "StorageError",
@@ -137,6 +138,7 @@ _HOMES = {
     "PeerId": _DIGEST,
     "Retired": "mosaik.encoding.records",
     "Since": "mosaik.encoding.records",
+    "StoredAs": "mosaik.encoding.records",
     "SnapshotPolicy": _GROUPS,
     "Term": _CURSOR,
     "Unknown": "mosaik.state_machine.values.unknown",

@@ -14,6 +14,7 @@ import typing
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import date, time
+from enum import Enum
 from functools import lru_cache, partial
 from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_origin
 
@@ -26,6 +27,8 @@ _OBJECT_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_f
 _MARKS: Final = ("__struct_fields__", "__total__", "_fields", *_OBJECT_MARKS)
 #: The version that retires whatever has no such mark.
 NEVER: Final = sys.maxsize
+#: The version of `Retired()`. No machine reaches it, so the recorded schema alone says when it has happened.
+UNVERSIONED: Final = NEVER - 1
 #: The attribute in which attrs caches a hash. The hash is valid in one process only.
 CACHED_HASH: Final = "_attrs_cached_hash"
 #: `frozendict`, if this Python has it.
@@ -64,25 +67,50 @@ class Since:
 
 @dataclass(frozen=True, slots=True)
 class Retired:
-    """Marks an attribute of a `Machine`, or a field within one, with the version that drops it.
+    """Marks an attribute of a `Machine`, a field or an argument for removal.
 
-    It is written as `fax: Annotated[str, Retired(2)] = ""` and must have a default. `migrate(2)` is the
-    last code that sees the stored values, which are then deleted. From then on it has its default, a
-    command that stores another value fails, and the declaration may be removed.
+    It is written as `pager: Annotated[str, Retired()] = ""` and must have a default. The stored values are
+    deleted once every member has the mark. From then on it has its default, a call that passes or stores
+    another value is refused, and the declaration may be removed.
 
     Args:
-        version: The first version of the machine that lacks the attribute or field, at least 2.
+        version: Ties the removal to a version of the machine, at least 2. `migrate(version)` is then the
+            last code that sees the stored values.
 
     Raises:
-        ConfigError: `version` is not an integer from 2.
+        ConfigError: `version` is neither None nor an integer from 2.
     """
 
-    version: int
+    version: int | None = None
 
     def __post_init__(self) -> None:
-        if type(self.version) is not int or self.version < 2:
+        if self.version is not None and (type(self.version) is not int or self.version < 2):
             raise ConfigError(
-                f"Retired takes a machine version of at least 2, not {self.version!r}"
+                f"Retired takes no argument, or a machine version of at least 2, not {self.version!r}"
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class StoredAs:
+    """Marks a renamed attribute of a `Machine`, field or argument with the name that it had at first.
+
+    It is written as `phone: Annotated[str, StoredAs("fax")]`, and stays in the code. Rows, calls, results
+    and events keep that name, so old and new code work together. A renamed class sets `__tag__` instead, and
+    an enum lists its renamed members in the class attribute `__stored_as__ = {"NEW": "OLD"}`.
+
+    Args:
+        name: The name in the log.
+
+    Raises:
+        ConfigError: `name` is not an identifier.
+    """
+
+    name: str
+
+    def __post_init__(self) -> None:
+        if type(self.name) is not str or not self.name.isidentifier():
+            raise ConfigError(
+                f'StoredAs takes the earlier name, as in StoredAs("fax"), not {self.name!r}'
             )
 
 
@@ -93,6 +121,10 @@ class RecordField(NamedTuple):
     annotation: Any
     default: Any = NODEFAULT
     factory: Any = NODEFAULT
+
+    @property
+    def stored_name(self) -> str:
+        return stored_name_of(self.annotation, self.name)
 
     @property
     def since(self) -> int:
@@ -143,7 +175,20 @@ def since_of(annotation: Any) -> int:
 def retired_of(annotation: Any) -> int:
     """Return the version of the `Retired` in the outermost `Annotated` of an annotation, or `NEVER`."""
     marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
-    return min((mark.version for mark in marks if isinstance(mark, Retired)), default=NEVER)
+    versions = (mark.version or UNVERSIONED for mark in marks if isinstance(mark, Retired))
+    return min(versions, default=NEVER)
+
+
+def stored_name_of(annotation: Any, name: str) -> str:
+    """Return the name of the `StoredAs` in the outermost `Annotated` of an annotation, or else `name`."""
+    marks = get_args(annotation)[1:] if get_origin(annotation) is Annotated else ()
+    return next((mark.name for mark in marks if isinstance(mark, StoredAs)), name)
+
+
+def stored_member_name(member: Enum) -> str:
+    """Return the name that the log has for a member of an enum."""
+    renamed: dict[str, str] = getattr(type(member), "__stored_as__", {})
+    return renamed.get(member.name, member.name)
 
 
 def is_model(cls: Any) -> bool:
@@ -250,7 +295,7 @@ def _attrs_field(attribute: Any, annotation: Any) -> RecordField:
 def _model_fields(cls: Any) -> Iterator[RecordField]:
     cls.model_rebuild()  # resolves forward references; its error is a NameError
     for name, info in cls.model_fields.items():
-        marks = [mark for mark in info.metadata if isinstance(mark, Since | Retired)]
+        marks = [mark for mark in info.metadata if isinstance(mark, Since | Retired | StoredAs)]
         annotation = Annotated[info.annotation, *marks] if marks else info.annotation
         if info.is_required() or getattr(info, "default_factory_takes_validated_data", False):
             yield RecordField(name, annotation)

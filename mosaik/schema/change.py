@@ -15,6 +15,8 @@ class Verdict(StrEnum):
     FREE = "free"
     #: Nothing, but it can be used only once every member has it.
     ADDITION = "addition"
+    #: Stored values that fit. The leader checks them once every member has the change.
+    NARROWING = "if data fits"
     #: Another edit, such as a version and a mark. A node refuses the code.
     NEEDS_MARK = "needs mark"
 
@@ -26,12 +28,14 @@ class SchemaChange(NamedTuple):
         text: What has changed, such as "field Order.note" or "field Order.fax was removed".
         advice: For `Verdict.NEEDS_MARK`, what to write instead. Otherwise a warning, or "".
         ends_rollback: Whether the earlier code is refused once the change is recorded.
+        subject: What has changed, such as "field Order.fax", if `text` says more than that.
     """
 
     verdict: Verdict
     text: str
     advice: str = ""
     ends_rollback: bool = False
+    subject: str = ""
 
     def __str__(self) -> str:
         text = f"{self.text} (ends the way back)" if self.ends_rollback else self.text

@@ -15,7 +15,7 @@ import msgspec
 from mosaik.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import is_too_deep
-from mosaik.encoding.records import NEVER, is_record, retired_of
+from mosaik.encoding.records import NEVER, UNVERSIONED, is_record, retired_of
 from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import (
@@ -271,7 +271,9 @@ class Definition:
         retired = {each.method.name: each.method.retired for each in self.commands.values()}
         for name, attribute in self.state.attributes.items():
             retired[name] = max(
-                {retired_of(it) for _, it in annotations_within(attribute.of)} - {NEVER}, default=1
+                {retired_of(it) for _, it in annotations_within(attribute.of)}
+                - {NEVER, UNVERSIONED},
+                default=1,
             )
         for name, version in retired.items():
             if self._version < version < NEVER:
