@@ -25,14 +25,10 @@ from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import SnapshotRef
-from mosaik.primitives.machine_record import (
-    ROW_SCHEMA,
-    MachineRecord,
-    machine_record_of,
-    revision_of,
-)
+from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.change import describe_refusals
+from mosaik.schema.recorded import has_rows, is_pinned
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
@@ -196,9 +192,9 @@ def _require_fit(store: Store, old: LogIdentity, machine: StateMachine[Any, Any,
     """
     runner = runner_of(machine)
     record = _newest_record(store, old) if runner is not None else None
-    if runner is None or record is None or ROW_SCHEMA not in dict(record.types):
+    if runner is None or record is None or not has_rows(record):
         _require_decodable(store, old, machine)
-    elif revision_of(record) is None:
+    elif not is_pinned(record):
         raise unpinned_error("in this log")
     elif refusals := describe_refusals(RowsCode(machine, runner).compare(record)):
         raise ConfigError(

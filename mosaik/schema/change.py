@@ -4,6 +4,8 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from mosaik.errors import ConfigError
+
 _MAX_LISTED: Final = 5
 _MAX_TEXT: Final = 1000
 
@@ -40,6 +42,10 @@ class SchemaChange(NamedTuple):
     def __str__(self) -> str:
         text = f"{self.text} (ends the way back)" if self.ends_rollback else self.text
         return f"{text}. {self.advice}" if self.advice else text
+
+
+class RowDoesNotFit(ConfigError):
+    """The stored data does not allow a change. The message quotes a key at most, so a status may show it."""
 
 
 def addition(text: str, *, ends_rollback: bool = True) -> SchemaChange:

@@ -1,72 +1,69 @@
 """Describe the changes between two recorded schemas of a `Machine`, without the application's code."""
 
-import json
 from collections.abc import Iterator
 from typing import Final
 
-from mosaik.primitives.machine_record import (
-    ATTRIBUTE_DEFAULT,
-    ENUM_NUMBER,
-    FIELD_DEFAULT,
-    PATHS_FOR_0_10,
-    ROW_SCHEMA,
-    MachineRecord,
-    revision_of,
-)
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
-from mosaik.schema.calls.tree import Pairs, tree_of
+from mosaik.schema.calls.tree import Pairs, Tree, tree_of
+from mosaik.schema.compare import Kind, compare
+from mosaik.schema.contents import EncodedDefaults
+from mosaik.schema.recorded import is_pinned, is_typed, read_record
 
 _MAX_LISTED: Final = 20
+_VERBS: Final = {
+    **dict.fromkeys((Kind.ADDED, Kind.FIELD_ADDED), "adds"),
+    **dict.fromkeys(
+        (Kind.REMOVED, Kind.ATTRIBUTE_REMOVED, Kind.INDEX_REMOVED, Kind.RETIRED), "removes"
+    ),
+    Kind.UNMARKED: "removes",  # A flat record has no marks.
+    **dict.fromkeys((Kind.RENAMED, Kind.CLASS_RENAMED), "renames"),
+}
 
 
 def describe_record_changes(previous: MachineRecord, record: MachineRecord) -> str:
-    """Return a text such as "adds command refund, Order.note", or "" if there is nothing to name."""
-    has_rows = all(ROW_SCHEMA in dict(each.types) for each in (previous, record))
-    if not has_rows or previous.signature != record.signature:
+    """Return a text such as "adds command refund, field Order.note", or "" if there is nothing to name."""
+    new = read_record(record)
+    old = read_record(previous, new.schema if is_typed(record) else None)
+    if old.schema is None or new.schema is None or previous.signature != record.signature:
         return ""
-    old, new = dict.fromkeys(_names(previous)), dict.fromkeys(_names(record))
-    pairs = Pairs(tree_of(dict(previous.schema)), tree_of(dict(record.schema)))
-    added = [name for name in new if name not in old]
-    added += [f"{part.noun} {part.path.removeprefix(TASK_PREFIX)}" for part in pairs.new_fields()]
-    retyped = [
-        f"the type of {part.path.removeprefix(TASK_PREFIX)}"
-        for before, part in pairs.parts
-        if (before.labels, before.records.keys()) != (part.labels, part.records.keys())
-    ]
-    types = dict(previous.types)
-    retyped += [
-        f"the type of {path}"
-        for path, text in record.types
-        if path[:1] not in (ROW_SCHEMA, ENUM_NUMBER, "%") and types.get(path, text) != text
-    ]
-    lists = {
-        "adds": added,
-        "removes": [name for name in old if name not in new],
-        "changes": retyped,
-        "records": [*_new_defaults(previous, record)],
-    }
+    lists = _changed_calls(previous, record)
+    in_force = old.schema.without_retired()
+    for change in compare("", in_force, new.schema, old.history, previous.version):
+        lists.setdefault(_VERBS.get(change.kind, "changes"), []).append(change.subject)
+    lists["records"] = [*_new_defaults(old.defaults, new.defaults)]
+    if is_pinned(record) and not is_pinned(previous):
+        lists["records"] = ["the defaults, which are free to change from now on"]
+    elif is_typed(record) and not is_typed(previous):
+        lists["records"].append("the schema in the format of mosaik 0.12")
     return "; ".join(f"{verb} {_join(names)}" for verb, names in lists.items() if names)
 
 
-def _names(record: MachineRecord) -> Iterator[str]:
-    yield from (describe_call("command", "", name) for name in tree_of(dict(record.schema)).calls)
-    for path, text in record.types:
-        if path == ROW_SCHEMA:
-            yield from (f"attribute {name}" for name in json.loads(text))
-        elif path.startswith(ROW_SCHEMA) and path not in PATHS_FOR_0_10:
-            cls = path.partition(":")[2]
-            yield f"class {cls}"
-            yield from (f"{cls}.{name}" for name in json.loads(text))
+def _changed_calls(previous: MachineRecord, record: MachineRecord) -> dict[str, list[str]]:
+    old, new = tree_of(dict(previous.schema)), tree_of(dict(record.schema))
+    return {
+        "adds": _added_calls(old, new),
+        "removes": _added_calls(new, old),
+        "changes": [
+            f"the type of {part.path.removeprefix(TASK_PREFIX)}"
+            for before, part in Pairs(old, new).parts
+            if before.members != part.members
+        ],
+    }
 
 
-def _new_defaults(previous: MachineRecord, record: MachineRecord) -> Iterator[str]:
-    if revision_of(previous) is None and revision_of(record) is not None:
-        yield "the defaults, which are free to change from now on"
-        return
-    known = dict(previous.defaults)
-    for name, _ in record.defaults:
-        if name.startswith((ATTRIBUTE_DEFAULT, FIELD_DEFAULT)) and name not in known:
-            yield f"the default of {name[1:].rpartition(':')[2]}"
+def _added_calls(old: Tree, new: Tree) -> list[str]:
+    calls = [describe_call("command", "", name) for name in new.calls if name not in old.calls]
+    parts = Pairs(old, new).new_fields()
+    return calls + [f"{part.noun} {part.path.removeprefix(TASK_PREFIX)}" for part in parts]
+
+
+def _new_defaults(old: EncodedDefaults, new: EncodedDefaults) -> Iterator[str]:
+    for tag, fields in new.fields.items():
+        yield from (
+            f"the default of {tag}.{it}" for it in fields if it not in old.fields.get(tag, ())
+        )
+    yield from (f"the default of {name}" for name in new.attributes if name not in old.attributes)
 
 
 def _join(names: list[str]) -> str:

@@ -4,7 +4,6 @@ An attribute that has its default has no rows. The version's record holds those 
 that the record lacks is `NoValue.DEFAULT`.
 """
 
-import json
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final
@@ -14,7 +13,9 @@ from mosaik.machines.machine.cells import CellCodec, find_header
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
-from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord, default_rows_of
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.model import StateSchema, spell
+from mosaik.schema.recorded import read_record
 from mosaik.state.values import NoValue, StandIns
 
 
@@ -29,13 +30,14 @@ class Attributes:
 
     def __init__(self, rows: Rows, record: MachineRecord) -> None:
         self.rows: Final = rows
-        self.types: Final = dict(record.types)
-        recorded = self.types.get(ROW_SCHEMA)
-        self._declared = json.loads(recorded) if recorded else dict(record.defaults)
+        recorded = read_record(record)
+        attributes = (recorded.schema or StateSchema()).without_retired().attributes
+        self.types: Final = {name: spell(each.type) for name, each in attributes.items()}
+        self._declared = {*(attributes or recorded.defaults.attributes)}
         self.classes: Final = StandIns(record)
         self._codec = CellCodec(self.classes)
         self._defaults: dict[str, Rows] = {}
-        for name, encoded in default_rows_of(record).items():
+        for name, encoded in recorded.defaults.attributes.items():
             self._defaults[name] = Rows()
             self._defaults[name].apply(decode_effects(encoded).changes)
 

@@ -83,7 +83,7 @@ class MachineHarness(Generic[C, Q, R]):
         if self._runner is not None:
             self._runner.start_cluster(0)
             self._code.enforce(self._record)
-        self._put_in_force(self._record)
+        self._put_in_force(self._code.amended(self._record))
 
     def _load(self, factory: _Factory) -> None:
         if not callable(factory):

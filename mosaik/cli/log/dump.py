@@ -31,16 +31,12 @@ from mosaik.errors import ERROR_RESULTS, CodecError
 from mosaik.machines.machine.evaluation.effects import CommandEffects, CommandStatus, decode_effects
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import Entry, EntryKind
-from mosaik.primitives.machine_record import (
-    MachineRecord,
-    machine_record_of,
-    require_well_formed,
-    revision_of,
-)
+from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.membership import configuration_codec
 from mosaik.primitives.session_header import SessionOp, command_of, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.schema.record_changes import describe_record_changes
+from mosaik.schema.recorded import require_well_formed, revision_of
 from mosaik.state.changes import RowChange, touched_by
 from mosaik.state.text import value_text
 from mosaik.state.values import StandIns

@@ -12,11 +12,13 @@ from mosaik.encoding.records import RecordField, fields_of
 from mosaik.encoding.schema import described_fields
 from mosaik.errors import MosaikError
 from mosaik.machines.machine.declarations.definition import Definition, Handler
-from mosaik.machines.machine.declarations.row_schema import RowSchema, marked_parts, name_in_record
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
-from mosaik.primitives.machine_record import MAX_MACHINE_VERSION, MachineRecord
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.names import TASK_PREFIX
+from mosaik.schema.contents import Recorded
+from mosaik.schema.model import Class, ClassKind, Member, StateSchema, class_tag
+from mosaik.schema.recorded import with_contents
 from mosaik.state.text import to_json
 from mosaik.state.values import StandIns
 from mosaik.state_machine.values.classes import Classes
@@ -34,15 +36,15 @@ _COMPUTED: Final = re.compile(
 def describe_defaults(definition: Definition, record: MachineRecord) -> dict[str, dict[str, Any]]:
     """Return the defaults of the attributes, their fields and the arguments, each by its name."""
     state = definition.state
-    schema = state.schema_of(record)
+    schema = definition.row_schema(record)
     attributes = {
-        name: _describe(state.classes_for(None, drops=1), state.attributes[name].default)
-        for name in sorted(schema.attributes)
+        name: _describe(state.classes_for(None), state.attributes[name].default)
+        for name in schema.stored.attributes
     }
     fields = {
         f"{cls.__name__}.{field.name}": _describe_field(field)
-        for cls, field in schema.fields()
-        if field.has_default and field.name in schema.parts[cls]
+        for cls, _, field, is_in_force in schema.fields()
+        if field.has_default and is_in_force and field in fields_of(cls)
     }
     methods = (*definition.commands.values(), *definition.queries.values())
     groups = {
@@ -89,6 +91,10 @@ def _describe(classes: Classes, value: Any) -> Any:
 def _stand_ins(classes: Classes) -> StandIns:
     """They need the members of the enums, to tell those from records."""
     enums = [cls for cls in classes.declared if issubclass(cls, Enum)]
-    parts = {cls: marked_parts(cls, MAX_MACHINE_VERSION, 1) for cls in enums}
-    schema = RowSchema(1, frozenset(), parts, {cls: name_in_record(classes, cls) for cls in enums})
-    return StandIns(MachineRecord(types=tuple(schema.describe().items())))
+    described = {
+        class_tag(*classes.name(cls)): Class(
+            ClassKind.ENUM, members=dict.fromkeys(cls.__members__, Member())
+        )
+        for cls in enums
+    }
+    return StandIns(with_contents(MachineRecord(), Recorded(StateSchema(classes=described))))

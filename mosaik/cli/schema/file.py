@@ -1,7 +1,7 @@
 """The file that ``mosaik schema dump`` writes.
 
-It has the structure of a `MachineRecord`, but not its encoded defaults. The record that is rebuilt from it is
-pinned, so the comparison lets those defaults change, as on a node. The file shows them as text instead.
+It has the structure of a `MachineRecord`, so a node and the check compare the same. Defaults are free to
+change, and the file shows them only as text.
 """
 
 import json
@@ -18,18 +18,16 @@ from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.primitives.machine_record import (
-    FIELD_DEFAULT,
-    ROW_SCHEMA,
     MachineRecord,
     MachineVersion,
-    recorded_defaults,
-    require_well_formed,
-    with_revision,
 )
 from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.schema.calls.tree import tree_of
+from mosaik.schema.contents import Recorded
+from mosaik.schema.model import StateSchema
+from mosaik.schema.recorded import require_well_formed, with_contents
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 MAX_FILE_BYTES: Final = 8 << 20
 _REMEDY: Final = "Write it again from the deployed code, with `mosaik schema dump MODULE:CLASS`"
 #: Within a shape, a literal text or else what precedes the name of the call: in its tag, or in a reference.
@@ -38,20 +36,6 @@ _BEFORE_CALL: Final = rf"""("(?:\\.|[^"\\])*")|(^record with {NAME_FIELD}='|same
 
 class _Format(msgspec.Struct):
     mosaik_schema: int
-
-
-class StateSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What the rows of a `Machine` may hold.
-
-    Attributes:
-        classes: The fields or enum members of each class, as in `RowSchema.parts`. A field has a fingerprint
-            only if its default is too large to record, and so cannot change.
-        types: The other items of `MachineRecord.types`.
-    """
-
-    attributes: list[str]
-    classes: dict[str, dict[str, str]]
-    types: dict[str, str]
 
 
 class SchemaFile(
@@ -85,13 +69,7 @@ class SchemaFile(
             sorted((self.commands | _replace_prefix(self.tasks, "", TASK_PREFIX)).items())
         )
         record = MachineRecord(self.version, bytes.fromhex(self.signature), schema)
-        if self.state is None:
-            return record
-        types = {ROW_SCHEMA: json.dumps(self.state.attributes)}
-        for name, parts in self.state.classes.items():
-            types[ROW_SCHEMA + (name if ":" in name else f":{name}")] = json.dumps(parts)
-        types |= self.state.types
-        return with_revision(msgspec.structs.replace(record, types=tuple(types.items())), 0)
+        return record if self.state is None else with_contents(record, Recorded(self.state))
 
 
 def _replace_prefix(calls: dict[str, str], old: str, new: str) -> dict[str, str]:
@@ -123,7 +101,7 @@ def describe_machine(kind: MachineKind) -> SchemaFile:
         commands={path: it for path, it in record.schema if not path.startswith(TASK_PREFIX)},
         tasks=_replace_prefix(described.commands, TASK_PREFIX, ""),
         queries=query_schema(runner.definition, record.version),
-        state=_describe_state(record),
+        state=runner.definition.state_schema,
         defaults=describe_defaults(runner.definition, record),
     )
 
@@ -132,24 +110,6 @@ def query_schema(definition: Definition, version: int) -> dict[str, str]:
     """Describe the queries as `Definition.schema` does the commands."""
     schemas = [describe_schema(each.call_type, version) for each in definition.queries.values()]
     return dict(sorted(item for each in schemas for item in each.items()))
-
-
-def _describe_state(record: MachineRecord) -> StateSchema:
-    items = dict(record.types)
-    attributes = json.loads(items.pop(ROW_SCHEMA))
-    recorded = recorded_defaults(record, FIELD_DEFAULT)
-    classes: dict[str, dict[str, str]] = {}
-    types: dict[str, str] = {}
-    for path, text in sorted(items.items()):
-        if path.startswith(ROW_SCHEMA):
-            name = path.removeprefix(ROW_SCHEMA)
-            classes[name.removeprefix(":")] = {
-                part: "" if f"{name}.{part}" in recorded else value
-                for part, value in json.loads(text).items()
-            }
-        elif not path.startswith("%"):  # The revision and the protocol are the group's.
-            types[path] = text
-    return StateSchema(attributes, classes, types)
 
 
 def format_file(described: SchemaFile) -> str:

@@ -36,8 +36,8 @@ from mosaik.primitives.machine_record import (
     Schema,
     describe_difference,
     machine_record_codec,
-    require_well_formed,
 )
+from mosaik.schema.recorded import require_well_formed
 
 _DIGEST_SIZE: Final = 8
 _MAX_MISMATCHES: Final = 256

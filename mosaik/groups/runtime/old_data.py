@@ -20,7 +20,7 @@ from typing import Final
 from mosaik.errors import InvalidSnapshot, SnapshotUnavailable, StorageMismatch
 from mosaik.groups.runtime.snapshots.contents import END_OF_SESSIONS
 from mosaik.primitives.hard_state import LOG_FORMAT, HardState, SnapshotRef
-from mosaik.primitives.machine_record import ROW_SCHEMA
+from mosaik.schema.recorded import has_rows
 from mosaik.storage.snapshots.archive import SnapshotArchive
 
 _STEPS: Final = (
@@ -43,7 +43,7 @@ def old_data_error(what: str) -> StorageMismatch:
 
 def may_be_old(snapshot: SnapshotRef) -> bool:
     """Return False if the metadata alone shows that a later release took the snapshot."""
-    return all(path != ROW_SCHEMA for path, _ in snapshot.metadata.machine.types)
+    return not has_rows(snapshot.metadata.machine)
 
 
 async def is_old_snapshot(archive: SnapshotArchive, snapshot: SnapshotRef, mark: bytes) -> bool:

@@ -1,7 +1,7 @@
 """The classes that a machine declares, and the names under which its values are saved.
 
 Saved bytes can name only a standard class or a declared one, so reading them imports nothing. A
-declared class is found by its name. If no class has that name any more, it is found by its fields.
+declared class is found by its name. Only a plain `StateMachine` also finds a renamed one by its fields.
 """
 
 # This module inspects arbitrary classes, whose members no type checker knows.
@@ -37,6 +37,7 @@ from mosaik.encoding.records import (
 from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import allows_extra, validated_class
 from mosaik.errors import CodecError
+from mosaik.schema.model import class_tag
 from mosaik.state_machine.values.forms import is_foreign, is_left_to_class
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.shapes import (
@@ -256,7 +257,7 @@ class _Undeclared(Shape):
 
 
 _encode_header: Final = msgspec.msgpack.Encoder().encode
-_decode_header: Final = msgspec.msgpack.Decoder(Header).decode
+decode_header: Final = msgspec.msgpack.Decoder(Header).decode
 
 
 class Classes:
@@ -271,8 +272,8 @@ class Classes:
     `omits_since`, a writer also leaves out a field with `Since` that has its default, and one that the
     instance leaves to its class. That code must then never change those defaults.
 
-    `former_names` has the `name` that the log records for a class, where the code has another. A reader
-    knows both names. A writer uses the one in `written_names`, if there is one.
+    `former_tags` has the present tag of a class by each that it has had. Unless it is None, a class is
+    never found by its fields. `written_tags` has the former tag that a writer uses instead of the present.
     """
 
     def __init__(
@@ -288,8 +289,8 @@ class Classes:
         self.default_of: Callable[[Any, RecordField], Any] = lambda _, field: field.fixed_default()
         self.across_versions: Final = across_versions
         self.omitted: Final[dict[Any, dict[str, Any]]] = {}
-        self.former_names: Mapping[Any, tuple[str, str]] = {}
-        self.written_names: Mapping[Any, tuple[str, str]] = {}
+        self.former_tags: Mapping[str, str] | None = None
+        self.written_tags: Mapping[str, str] = {}
         self._drop_factories = drop_factories
         self.declared: dict[Any, None] = {}
         self._factories: dict[str, Any] = {
@@ -306,11 +307,6 @@ class Classes:
             if cls not in self.declared:
                 self.declared[cls] = None
                 self._headers, self._layouts = {}, {}
-
-    def is_renamed(self, encoded: bytes) -> bool:
-        """Return True if the class of a header has another name now."""
-        header, cls = _decode_header(encoded), self.layout(encoded).shape.cls
-        return cls in self.declared and (header.name, header.module) != self.name(cls)
 
     def is_current(self, encoded: bytes) -> bool:
         """Return True if a value that is read with this header is certain to be written as it was."""
@@ -362,20 +358,21 @@ class Classes:
                 f"the class {cls.__qualname__} is not declared; name it in the annotation, in a "
                 "union if there are several"
             )
-        if cls in self.written_names:
-            return self.written_names[cls]
         is_unique = sum(name_of(each) == name_of(cls) for each in self.declared) == 1
-        return name_of(cls), "" if is_unique else _module_of(cls)
+        return _retagged(name_of(cls), "" if is_unique else _module_of(cls), self.written_tags)
 
     def layout(self, encoded: bytes) -> Layout:
         """Return a header's layout. Raise `UnsupportedValue` unless exactly one declared class matches."""
         if (layout := self._layouts.get(encoded)) is None:
-            layout = remember(self._layouts, encoded, self._layout(_decode_header(encoded)))
+            layout = remember(self._layouts, encoded, self._layout(decode_header(encoded)))
         return layout
 
     def _layout(self, header: Header) -> Layout:
         if header.is_factory and not header.module and header.name in self._factories:
             return Layout(_Factory(self._factories[header.name]), ())
+        if self.former_tags and header.module != ".":
+            name, module = _retagged(header.name, header.module, self.former_tags)
+            header = msgspec.structs.replace(header, name=name, module=module)
         # A new class may have the fields of an old one, as `Cancelled(job)` has those of `Done(job)`.
         is_known = header.module == "." or bool(self._named(header.name))
         if not is_known and header.name == "TzInfo" and not header.fields:
@@ -411,17 +408,15 @@ class Classes:
 
     def find(self, header: Header) -> Any:
         """Return the declared class that a header stands for. It raises as `layout` does."""
-        for cls, former in self.former_names.items():
-            if former == (header.name, header.module):
-                return cls
-        wanted = set(header.fields)
-        named = self._named(header.name)
-        found = named or [cls for cls in self.declared if wanted and wanted <= {*_field_names(cls)}]
+        found = self._named(header.name)
+        wanted, goes_by_fields = set(header.fields), self.former_tags is None
+        if goes_by_fields and wanted and not found:
+            found = [cls for cls in self.declared if wanted <= {*_field_names(cls)}]
         if len(found) > 1:
             found = [cls for cls in found if _module_of(cls) == header.module] or found
-        if len(found) > 1:
+        if len(found) > 1 and goes_by_fields:
             found = [cls for cls in found if wanted <= {*_field_names(cls)}]
-        if len(found) > 1:
+        if len(found) > 1 and goes_by_fields:
             found = [cls for cls in found if wanted == {*_field_names(cls, since=1)}]
         if len(found) != 1:
             raise UnsupportedValue(
@@ -429,6 +424,14 @@ class Classes:
                 "renamed, set its __tag__ to the old name"
             )
         return found[0]
+
+
+def _retagged(name: str, module: str, tags: Mapping[str, str]) -> tuple[str, str]:
+    """Return a header's name and module under another tag. A generic model keeps its arguments."""
+    if (tag := tags.get(class_tag(name, module))) is None:
+        return name, module
+    module, _, new = tag.rpartition(":")
+    return new + "".join(name.partition("[")[1:]), module
 
 
 def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:

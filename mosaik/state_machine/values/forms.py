@@ -9,26 +9,21 @@ Pydantic model adds three parts of its own, and an instance may have attributes 
 and private attributes become attributes, and become what they were when a model reads them again. Only
 `model_fields_set` has no counterpart, so a model counts every saved field as set.
 
-An attribute for which the reading class has no room is never dropped: the read fails. `find_obstacle`
-predicts that at the start, as far as the earlier class showed which attributes its instances get.
+An attribute for which the reading class has no room is never dropped: the read fails. The schema says
+whether a class has room, so the leader checks the rows before a class loses it.
 """
 
 # This module inspects arbitrary classes, whose members no type checker knows.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
 
-import dis
-from collections.abc import Iterator
-from enum import EnumType
 from functools import lru_cache
-from inspect import getattr_static, isfunction
-from itertools import pairwise
+from inspect import getattr_static
 from types import MemberDescriptorType
-from typing import Any, Final
+from typing import Any
 
 from msgspec import NODEFAULT
 
-from mosaik.encoding.annotations import annotations_within
-from mosaik.encoding.records import fields_of, is_model, is_record
+from mosaik.encoding.records import fields_of, is_model
 from mosaik.encoding.wire_type import allows_extra
 from mosaik.state_machine.values.shapes import (
     ATOMS,
@@ -41,10 +36,6 @@ from mosaik.state_machine.values.shapes import (
     UnsupportedValue,
     shape_of,
 )
-
-#: The words of a form that are not the names of attributes.
-_ANY_ATTRIBUTE, _ENUM_VALUES = "+extra", "+use_enum_values"
-_INITIALIZERS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 
 
 def is_foreign(shape: Shape, names: Names) -> bool:
@@ -119,73 +110,8 @@ def class_defaults(cls: Any) -> dict[str, Any]:
     }
 
 
-def describe_form(cls: Any) -> str:
-    """Describe what a class's instances hold besides their fields. For most classes, that is ""."""
-    if not is_record(cls) or (shape := shape_of(cls)) is None:
-        return ""
-    words = {name for name in _assigned_attributes(cls) if _is_saved(shape, name)}
-    if is_model(cls):
-        words.update(cls.__private_attributes__)
-        if allows_extra(cls):
-            words.add(_ANY_ATTRIBUTE)
-        if cls.model_config.get("use_enum_values") and _has_enum(cls):
-            words.add(_ENUM_VALUES)
-    return " ".join(sorted(words - {each.name for each in fields_of(cls)}))
-
-
-def find_obstacle(recorded_form: str, cls: Any) -> str:
-    """Say why a class cannot read the records of one with a form, and what to do, or return ""."""
-    if not is_record(cls) or (shape := shape_of(cls)) is None:
-        return ""
-    for word in recorded_form.split():
-        if word == _ENUM_VALUES:
-            if not is_model(cls) and _has_enum(cls):
-                return (
-                    f"{cls.__name__} was a model with use_enum_values, so its stored records hold values "
-                    "in place of enum members. Keep it a model, or copy the records to a class with "
-                    "another name in migrate()"
-                )
-        elif word == _ANY_ATTRIBUTE:
-            if not shape.holds(word):
-                return (
-                    f"{cls.__name__} was a model with extra='allow', and now has no room for the extra "
-                    "fields of its stored records. Use a model, or a class without slots"
-                )
-        elif not shape.holds(word):
-            return _describe_no_room(cls, word)
-    return ""
-
-
 def _describe_no_room(cls: Any, name: str) -> str:
     return (
         f"{cls.__name__} has no room for the attribute {name[:100]!r}, with which it was stored. "
         "Declare that as a field with a default, or use a model or a class without slots"
     )
-
-
-def _is_saved(shape: Shape, name: str) -> bool:
-    """Return True if an assignment to this attribute gives a record a part of that name."""
-    is_property = isinstance(getattr_static(shape.cls, name, None), property)
-    return shape.holds(name) and name in shape.ordered((name,)) and not is_property
-
-
-def _has_enum(cls: Any) -> bool:
-    return any(isinstance(part, EnumType) for _, part in annotations_within(cls))
-
-
-def _assigned_attributes(cls: Any) -> Iterator[str]:
-    """Yield each `x` of `self.x = ...` and `object.__setattr__(self, "x", ...)` in the initializers."""
-    methods = (vars(base).get(name) for base in cls.__mro__ for name in _INITIALIZERS)
-    for code in (each.__code__ for each in methods if isfunction(each)):
-        steps = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
-        for load, step in pairwise(steps):
-            # From Python 3.13 on, one instruction may load two variables.
-            loaded = load.argval[-1:] if type(load.argval) is tuple else (load.argval,)
-            is_variable = "LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF"
-            if not is_variable or loaded != code.co_varnames[:1]:
-                continue
-            is_named = step.opname == "LOAD_CONST" and "__setattr__" in code.co_names
-            is_assigned = is_named or step.opname == "STORE_ATTR"
-            name = step.argval if type(step.argval) is str else ""
-            if is_assigned and name.isidentifier() and not name.startswith("__"):
-                yield name

@@ -15,7 +15,8 @@ from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_record
-from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, revision_of
+from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
+from mosaik.schema.recorded import revision_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, method, release, version
 from tests.groups.upgrades.support import Node, Nodes, previous_release

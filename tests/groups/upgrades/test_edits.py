@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from mosaik.errors import ConfigError, VersionNotInForce
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import require_well_formed
+from mosaik.schema.recorded import require_well_formed
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release
 

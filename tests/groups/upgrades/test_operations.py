@@ -13,7 +13,8 @@ from mosaik.admin.rebind import rebind_store
 from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.config import Observer
-from mosaik.primitives.machine_record import BARRIER_CLASS, ROW_SCHEMA, call_defaults_of
+from mosaik.primitives.machine_record import BARRIER_CLASS, ROW_SCHEMA
+from mosaik.schema.recorded import call_defaults_of
 from tests.groups.runtime.snapshots.harness import force_new_cluster, running
 from tests.groups.upgrades.releases import attribute, field, method, release
 from tests.groups.upgrades.support import Node, Nodes

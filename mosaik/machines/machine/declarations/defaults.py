@@ -5,7 +5,7 @@ default in the code, an edit would change the state. So the log records it, and 
 only to new groups and to the values that commands create.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
@@ -17,21 +17,31 @@ class Defaults(NamedTuple):
 
     Attributes:
         fields: By class and name.
-        unrecorded: The attributes whose defaults are too large for the record. They always have rows.
-        lost: Those of them whose default is another in this code. Only mosaik 0.10 could remove their rows.
-        former_names: Those of `Classes`. Rows need them just as they need the defaults.
+        unfit: The keys of those that this code's type does not allow. One has a value if that can be read.
     """
 
     attributes: Mapping[str, Any] = MappingProxyType({})
     fields: Mapping[tuple[Any, str], Any] = MappingProxyType({})
-    unrecorded: frozenset[str] = frozenset()
-    lost: frozenset[str] = frozenset()
-    former_names: Mapping[Any, tuple[str, str]] = MappingProxyType({})
+    unfit: Set[object] = frozenset()
+
+    def without_unfit(self) -> "Defaults":
+        """Return the defaults for commands and queries. Only a migration may see a wider value."""
+        return self._replace(
+            attributes={name: it for name, it in self.attributes.items() if name not in self.unfit},
+            fields={key: it for key, it in self.fields.items() if key not in self.unfit},
+        )
 
     def of_field(self, cls: Any, field: RecordField) -> Any:
         """Return a field's default, or raise `TypeError` if it has no fixed one."""
         key = cls, field.name
-        return self.fields[key] if key in self.fields else field.fixed_default()
+        if key in self.fields:
+            return self.fields[key]
+        if key in self.unfit:
+            raise TypeError(
+                f"{cls.__name__}.{field.name} has its earlier default, which this code does not "
+                "allow. Declare that again, until a command or migrate() has replaced such values"
+            )
+        return field.fixed_default()
 
 
 #: The defaults without a record.

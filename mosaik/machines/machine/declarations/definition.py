@@ -7,7 +7,6 @@ import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property, reduce
-from itertools import chain
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
@@ -23,8 +22,10 @@ from mosaik.machines.machine.declarations.annotations import (
     evaluate,
     require_supported,
 )
+from mosaik.machines.machine.declarations.describe import describe
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
+from mosaik.machines.machine.declarations.row_schema import RowSchema, bind
 from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
 from mosaik.machines.machine.declarations.tasks import TaskMethod
@@ -35,11 +36,12 @@ from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.schema.change import describe_refusals
+from mosaik.schema.model import StateSchema
+from mosaik.schema.recorded import read_record
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.state_machine.values.classes import (
     require_storable_state,
 )
-from mosaik.state_machine.values.kinds import key_bases, kinds_within, numbers_within
 from mosaik.state_machine.values.sets import stable_set_type
 from mosaik.state_machine.values.table import Table
 
@@ -251,20 +253,29 @@ class Definition:
     def query_schema(self, version: int) -> dict[str, str]:
         return _schema(self.queries.values(), version)
 
-    def describe_types(self) -> dict[str, str]:
-        """Return the kinds of values in the state, the numbers of enum members, and the `RowSchema`."""
-        schema = self.state.marked_schema(self._version, self._version)
-        state = {name: self.state.attributes[name].of for name in schema.attributes}
+    @cached_property
+    def state_schema(self) -> StateSchema:
+        """The description on which the members agree."""
         handlers = (*self.commands.values(), *self.queries.values())
-        types = (*state.values(), self.command_type, *(each.result_type for each in handlers))
-        parts = [kinds_within(of, name) for name, of in state.items()]
-        parts += [key_bases(of, name) for name, of in state.items()]
-        parts += [[(name, it.text)] for name, it in self.state.indexes.items() if name in state]
-        kinds: dict[str, set[str]] = {}
-        for path, kind in chain(*parts, *map(numbers_within, types)):
-            kinds.setdefault(path, set()).add(kind)
-        described = {path: " | ".join(sorted(each)) for path, each in sorted(kinds.items())}
-        return schema.describe() | described
+        types = (self.command_type, *(each.result_type for each in handlers))
+        return describe(self.state, NEVER, types)
+
+    def drops(self, version: int) -> int:
+        """Return the highest `retired_of` that a version deletes. `Retired()` counts as the newest."""
+        return UNVERSIONED if version >= self._version else version
+
+    def marked_schema(self, added_by: int, retired_by: int) -> StateSchema:
+        """Return what one version has added according to this code, without what another has retired."""
+        return describe(self.state, added_by).without_retired(self.drops(retired_by))
+
+    def row_schema(self, record: MachineRecord) -> RowSchema:
+        """Return the schema that holds while a record is in force."""
+        version, recorded = record.version, read_record(record, self.state_schema)
+        if recorded.schema is None:
+            stored = describe(self.state, version).without_retired(version)
+        else:
+            stored = recorded.schema.without_retired()
+        return bind(recorded, version, stored, self.state_schema, self.state.tags)
 
     def require_no_later_fields(self) -> None:
         """Raise `ConfigError` if an argument or a retirement is newer than the machine."""

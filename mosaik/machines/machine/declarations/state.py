@@ -4,10 +4,9 @@ An attribute that has its default has no rows. In a group, that is the default w
 `Defaults`.
 """
 
-import hashlib
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Mapping, Set
+from collections.abc import Container, Mapping, Set
 from contextlib import suppress
 from copy import copy
 from dataclasses import Field
@@ -16,29 +15,25 @@ from typing import Any, Final, get_args
 from mosaik.encoding.annotations import bare_type, class_in, union_members
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.records import (
-    RecordField,
+    NEVER,
     fields_of,
     is_record,
     retired_of,
-    since_of,
 )
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.row_schema import (
     RowSchema,
-    marked_parts,
-    name_in_record,
-    recorded_schema,
 )
 from mosaik.machines.machine.declarations.running import is_running
 from mosaik.machines.machine.indexes.declaration import declare_indexes, index_in
-from mosaik.primitives.machine_record import MachineRecord
-from mosaik.state_machine.values.classes import ANY_VALUE, Classes, declared_by
+from mosaik.schema.model import class_tag
+from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.read_only import has_mutable_record, read_only_copy
 from mosaik.state_machine.values.sets import stable_set_type
-from mosaik.state_machine.values.stream import Writer, pack
+from mosaik.state_machine.values.stream import Writer
 from mosaik.state_machine.values.table import Table
 
 _CONTAINERS: Final = (dict, OrderedDict, defaultdict, Counter, list, deque, set, frozenset, tuple)
@@ -139,53 +134,27 @@ class DeclaredState:
         # Every attribute has an entry, because an earlier default may have had a factory.
         defaults = {name: each.default for name, each in self.attributes.items()}
         dicts = {name for name, each in defaults.items() if isinstance(each, dict)}
-        factories = {
-            f".{name}": getattr(each, "default_factory", None) if name in dicts else None
+        self.factories: Final = {
+            name: getattr(each, "default_factory", None) if name in dicts else None
             for name, each in defaults.items()
         }
-        self._factories = factories
-        self.classes = Classes([each.of for each in attributes.values()], factories)
-        self._fingerprinted: dict[int, Classes] = {}
+        self.classes = Classes([each.of for each in attributes.values()], self._named_factories(()))
+        self.tags: Final = {
+            cls: class_tag(*self.classes.name(cls)) for cls in self.classes.declared
+        }
         try:
-            self.default_fingerprints(1)
+            for each in self.attributes.values():
+                deque(Writer(self.classes).tokens(each.default, each.where), 0)
         except CodecError as error:
             raise ConfigError(f"the default of {error}") from error
 
-    def default_fingerprints(self, version: int, defaults: Defaults = OF_CODE) -> dict[str, str]:
-        """Return a short hash of each attribute's default, without what a version has retired."""
-        classes = self._fingerprinted_classes(version)
-        hashes: dict[str, str] = {}
-        for name, attribute in self.attributes_with(defaults).items():
-            if retired_of(attribute.of) <= version:
-                continue
-            hashes[name] = _fingerprint(attribute.default, attribute.where, classes)
-            # A hash names no class, so `Open()` and `Closed()` have the same one.
-            members = [*map(class_in, union_members(bare_type(attribute.of)))]
-            for cls in classes.declared.keys() & members if len(members) > 1 else ():
-                tag, module = classes.name(cls)
-                hashes[f"{name}({module or tag})"] = str(type(attribute.default) is cls)
-        return hashes
+    def _named_factories(self, in_force: Container[str]) -> dict[str, Any]:
+        """Rows name a function after the first attribute that has it, which every member must have."""
+        names = sorted(self.factories, key=lambda it: (it not in in_force, self._is_retired(it)))
+        return {f".{name}": self.factories[name] for name in names}
 
-    def field_fingerprint(
-        self, cls: Any, field: RecordField, version: int, defaults: Defaults = OF_CODE
-    ) -> str:
-        """Return a short hash of a field's default, or "" if it has no fixed one that can be saved."""
-        try:
-            default = defaults.of_field(cls, field)
-            return _fingerprint(default, field.name, self._fingerprinted_classes(version))
-        except (TypeError, CodecError):
-            return ""
-
-    def _fingerprinted_classes(self, version: int) -> Classes:
-        """Return the classes with which every release has computed the recorded fingerprints."""
-        if version not in self._fingerprinted:
-            self._fingerprinted[version] = _without_retired(self._new_classes(), version)
-        return self._fingerprinted[version]
-
-    def _new_classes(self, *, omits_since: bool = True) -> Classes:
-        classes = Classes((), self._factories, omits_since=omits_since)
-        classes.declared = dict(self.classes.declared)  # That saves a walk through all types.
-        return classes
+    def _is_retired(self, name: str) -> bool:
+        return retired_of(self.attributes[name].of) < NEVER
 
     def attributes_with(self, defaults: Defaults) -> dict[str, Attribute]:
         """Return the attributes with the recorded defaults in place of the declared ones."""
@@ -194,35 +163,25 @@ class DeclaredState:
         return self.attributes | replaced
 
     def classes_for(
-        self, schema: RowSchema | None, drops: int, defaults: Defaults = OF_CODE
+        self,
+        schema: RowSchema | None,
+        defaults: Defaults = OF_CODE,
+        drops: int = 1,
+        *,
+        omits_since: bool = False,
     ) -> Classes:
         """Return the classes that write rows of a schema, without the fields retired by `drops`."""
-        classes = self._new_classes(omits_since=False)
+        factories = self._named_factories(schema.stored.attributes if schema else ())
+        classes = Classes((), factories, omits_since=omits_since)
+        classes.declared = dict(self.classes.declared)  # That saves a walk through all types.
         classes.default_of = defaults.of_field
-        classes.written_names = schema.former_names(self.classes) if schema else {}
-        classes.former_names = {**classes.written_names, **defaults.former_names}
-        for cls, field in schema.absent_fields() if schema else ():
-            with suppress(TypeError):  # The comparison with the record reports it.
-                classes.omitted.setdefault(cls, {})[field.name] = defaults.of_field(cls, field)
+        classes.former_tags = schema.history.former_tags if schema else {}
+        classes.written_tags = schema.recorded_tags if schema else {}
+        for cls, _, field, is_in_force in schema.fields() if schema else ():
+            if not is_in_force and field.name not in getattr(cls, "__private_attributes__", ()):
+                with suppress(TypeError):  # The comparison with the record reports it.
+                    classes.omitted.setdefault(cls, {})[field.name] = defaults.of_field(cls, field)
         return _without_retired(classes, drops)
-
-    def marked_schema(self, added_by: int, retired_by: int) -> RowSchema:
-        """Return what one version has added according to this code, without what another has retired."""
-        names = frozenset(
-            name
-            for name, each in self.attributes.items()
-            if since_of(each.of) <= added_by and retired_by < retired_of(each.of)
-        )
-        classes = declared_by((each.of for each in self.attributes.values()), retired_by)
-        parts = {cls: marked_parts(cls, added_by, retired_by) for cls in classes}
-        return RowSchema(
-            added_by, names, parts, {it: name_in_record(self.classes, it) for it in parts}
-        )
-
-    def schema_of(self, record: MachineRecord) -> RowSchema:
-        """Return the schema that holds while a record is in force."""
-        recorded = recorded_schema(self.classes, record.version, dict(record.types))
-        return recorded or self.marked_schema(record.version, record.version)
 
 
 def _without_retired(classes: Classes, version: int) -> Classes:
@@ -231,14 +190,6 @@ def _without_retired(classes: Classes, version: int) -> Classes:
             if field.retired <= version:
                 classes.omitted.setdefault(cls, {})[field.name] = ANY_VALUE
     return classes
-
-
-def _fingerprint(default: Any, where: str, classes: Classes) -> str:
-    digest = hashlib.sha256()
-    for tokens in Writer(classes).tokens(default, where):
-        # Without the headers, which change when a class is renamed.
-        digest.update(pack([it[:1] if isinstance(it, tuple) else it for it in tokens]))
-    return digest.hexdigest()[:16]
 
 
 def describe_mismatch(of: Any, default: Any) -> str:

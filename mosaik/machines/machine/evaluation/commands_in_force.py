@@ -14,12 +14,13 @@ import msgspec
 from mosaik.encoding.codec import UnknownField
 from mosaik.errors import AdditionNotInForce, CodecError
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.primitives.machine_record import MachineRecord, call_defaults_of, revision_of
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.session_header import has_key, unwrap
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
 from mosaik.schema.calls.tree import Part, tree_of
+from mosaik.schema.recorded import call_defaults_of, revision_of
 from mosaik.state_machine.protocol.calls import text_of
 
 #: What msgspec says of a tag that no command has.

@@ -42,6 +42,7 @@ from mosaik.machines.machine.cells import HEADERS, is_own_cell
 from mosaik.machines.machine.declarations.defaults import OF_CODE
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
+from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.schedule import (
     MAX_TIMER_COMMAND,
     CancelTimer,
@@ -66,16 +67,21 @@ from mosaik.machines.machine.evaluation.effects import (
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
+from mosaik.machines.machine.evaluation.pending_defaults import (
+    ARGUMENTS_MARK,
+    clear_marks,
+    set_marks,
+)
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.machines.machine.evaluation.retirement import (
-    remove_retired,
     require_timers_fit,
 )
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
-from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace, assigned_form
+from mosaik.machines.machine.evaluation.transaction import Transaction, assigned_form
+from mosaik.machines.machine.evaluation.transition import Transition
+from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.entries import scan
 from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete
-from mosaik.machines.machine.indexes.recorded import indexes_in_force
 from mosaik.machines.machine.indexes.view import write_refusal
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.machines.machine.tasks import lifecycle
@@ -84,6 +90,7 @@ from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.recorded import call_defaults_of, is_typed, read_record, structure_of
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -151,9 +158,11 @@ class Runner:
     def __init__(self, machine: Any, definition: Definition) -> None:
         self._machine: Final = machine
         self.definition: Final = definition
-        #: The record in force, and the defaults that it holds.
+        #: The record in force, and the schema and the defaults that it holds.
         self.record = MachineRecord()
+        self.schema: RowSchema | None = None
         self._defaults = OF_CODE
+        self._has_pending_arguments = False
         self.commands = CommandsInForce(definition, self.record)
         self._workspace = Workspace(definition.state)
         #: The workspace of commands, which has the schema of that record.
@@ -199,9 +208,11 @@ class Runner:
         self.record = record
         vars(self).pop("results", None)
         self.commands = CommandsInForce(self.definition, record)
-        self._defaults = defaults = read_defaults(state, record)
-        self._workspace = Workspace(state, defaults=defaults)
-        self._in_force = Workspace(state, state.schema_of(record), defaults=defaults)
+        self.schema = schema = self.definition.row_schema(record)
+        self._defaults = defaults = read_defaults(state, schema)
+        self._has_pending_arguments = _has_pending_arguments(record)
+        self._workspace = Workspace(state, schema, defaults, checks_reads=True)
+        self._in_force = Workspace(state, schema, defaults, checks_reads=True, checks_writes=True)
 
     def read_command(self, call: bytes) -> Any:
         """Decode a command under the record that is in force now; see `CommandsInForce.read`."""
@@ -222,12 +233,14 @@ class Runner:
 
     def get(self, name: str) -> Any:
         if (transaction := self.current.transaction) is not None:
+            if name in self._workspace.redefined:
+                transaction.require_declared_index(name)
             return transaction.get(name)
         if self.query_context is not None:
             where = self.definition.state.attributes[name].where
             return self.outside.read(where, partial(self._peek, name))
         if (index := self.definition.state.indexes.get(name)) is not None:
-            table = scan(index, self.get(index.source))
+            table = scan(index, self.get(index.definition.source))
             return read_only_copy(table, partial(write_refusal, index.where))
         if name not in self._plain:
             self.set(name, self._peek(name))
@@ -244,6 +257,7 @@ class Runner:
             rows = self.rows.fork()
         transaction = self._open(rows, _no_limit, is_query=True)
         try:
+            transaction.require_declared_index(name)
             return copy(transaction.get(name))
         finally:
             transaction.close()
@@ -299,7 +313,7 @@ class Runner:
         return transaction
 
     def _keep_indexes(self, transaction: Transaction) -> None:
-        if not (indexes := self.definition.state.indexes):
+        if not (indexes := self._workspace.indexes):
             return
         if self.query_context is not None:
             # Before the first entry, a weak query sees the initial state, which no `prepare` has indexed.
@@ -438,9 +452,10 @@ class Runner:
             raise CodecError(f"the command returned a {kind.__name__}; raise it instead")
         elif type(result) is str or not is_own_cell(result):
             result = self._encode_result(copy_value(result))
-        return CommandEffects(
-            CommandStatus.SUCCEEDED, result, transaction.changes(), transaction.events
-        )
+        changes = transaction.changes()
+        if self._has_pending_arguments and (transaction.timers or transaction.tasks):
+            changes += set_marks(transaction.access.rows, [ARGUMENTS_MARK])
+        return CommandEffects(CommandStatus.SUCCEEDED, result, changes, transaction.events)
 
     def _encode_result(self, result: Any) -> bytes:
         if not (encoded := self.results.encode(result)):
@@ -536,7 +551,7 @@ class Runner:
             hook: Callable[[], None], in_force: int, mark: Change, workspace: Workspace
         ) -> None:
             transaction = self._begin(draft, context._replace(version=in_force), budget, workspace)
-            transaction.keep_indexes(IndexScope(state.indexes, in_force, may_build=indexed))
+            transaction.keep_indexes(IndexScope(workspace.indexes, in_force, may_build=indexed))
             try:
                 budget.check()
                 hook()
@@ -549,40 +564,45 @@ class Runner:
             draft.event_revision += len(transaction.events)
             effects.events += transaction.events
 
-        state, reached = self.definition.state, draft.rows.value(MIGRATED, 1)
-        new_workspace = partial(Workspace, state, defaults=self._defaults)
-        version = record.version
-        indexed = indexes_in_force(state.indexes, record, has_peers=self.is_replica)
+        definition, state = self.definition, self.definition.state
+        reached, version = draft.rows.value(MIGRATED, 1), record.version
+        old, new = self.schema or definition.row_schema(self.record), definition.row_schema(record)
+        final = Workspace(state, new, read_defaults(state, new), version)
+        # A record without a schema keeps no peer's code out, so only a harness may go by its own marks.
+        may_index = read_record(record).schema is not None or not self.is_replica
+        in_force = new.stored.attributes if may_index else {}
+        indexed = {name: each for name, each in final.indexes.items() if name in in_force}
+        transition = Transition(state, old, self._defaults, draft.rows, add, budget.check)
 
-        def clean(workspace: Workspace, each: int) -> None:
-            # The code of an earlier version may lack the new names.
-            is_newest = each == self._machine.version
-            add(remove_retired(workspace, draft.rows, each, budget.check, renames=is_newest))
+        def migrating(retired_by: int, drops: int) -> Workspace:
+            schema = old.with_marks(version, definition.marked_schema(version, retired_by))
+            return Workspace(state, schema, self._defaults, drops, checks_writes=True)
 
         add(self._prepare_tasks(draft, record, context.time_ms))
+        # `migrate` may still read an index that its version retires.
+        add(drop_obsolete(final.indexes, draft.rows))
         if (origin := draft.rows.value(ORIGIN)) is not None:
             start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
-            workspace = self._in_force
-            if reached < version:
-                workspace = new_workspace(state.marked_schema(version, reached))
+            workspace = migrating(reached, 1) if reached < version else self._in_force
             run(start, reached, (DROP, ORIGIN), workspace)
         for each in range(reached + 1, version + 1):
-            workspace = new_workspace(state.marked_schema(version, each - 1), drops=each)
+            workspace = migrating(each - 1, definition.drops(each))
             run(partial(self._migrate, each), each, (DEFINE, MIGRATED, VALUE, each), workspace)
-            clean(workspace, each)
-        schema = state.schema_of(record)
-        defaults = read_defaults(state, record)._replace(former_names=self._defaults.former_names)
-        workspace = Workspace(state, schema, version, defaults)
-        if reached == version and state.schema_of(self.record).renamed_classes(schema):
-            clean(workspace, version)
+            if each < version:
+                transition.retire(workspace, each)
+        add(drop_obsolete(indexed, draft.rows))
+        if reached < version or structure_of(record) != structure_of(self.record):
+            is_conversion = is_typed(record) and not is_typed(self.record)
+            transition.finish(new, definition.drops(version), checks_all=is_conversion)
         if reached < version or record.schema != self.record.schema:
             require_timers_fit(self.definition, draft.rows, version)
         if version == self._machine.version:  # An earlier version may lack the attribute.
-            access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
-            add(Transaction(workspace, access).kept_defaults())
-        add(drop_obsolete(state.indexes, draft.rows, version))
-        builder = Transaction(workspace, Access(draft.rows, workspace.codec, budget.check, False))
-        builder.keep_indexes(IndexScope(state.indexes, version, indexed, indexed))
+            access = Access(draft.rows, final.codec, budget.check, is_query=False)
+            add(Transaction(final, access).kept_defaults())
+        if record != self.record:
+            add(clear_marks(draft.rows, new, has_pending_arguments=_has_pending_arguments(record)))
+        builder = Transaction(final, Access(draft.rows, final.codec, budget.check, False))
+        builder.keep_indexes(IndexScope(final.indexes, version, indexed, indexed))
         with closing(builder):
             built = builder.changes()
         add(built)
@@ -606,7 +626,8 @@ class Runner:
         # `migrate` may have moved objects from a retired attribute to another one. Empty the retired
         # attribute, or the rule that no mutable object is in two rows would fail the migration.
         for name, attribute in self.definition.state.attributes.items():
-            if retired_of(attribute.of) == version and attribute.index is None:
+            is_retired = version <= retired_of(attribute.of) <= self.definition.drops(version)
+            if is_retired and attribute.index is None:
                 self.set(name, attribute.initial())
 
     def stage(self, part: bytes) -> None:
@@ -686,6 +707,10 @@ class Runner:
     def may_hold_old_events(self) -> bool:
         """Return True while the history has restored events that may be of mosaik 0.9."""
         return self.history.compacted < self._old_events_revision
+
+
+def _has_pending_arguments(record: MachineRecord) -> bool:
+    return not call_defaults_of(record).keys() <= dict(record.schema).keys()
 
 
 def _succeeded(result: int | None, changes: list[Change]) -> Evaluated:

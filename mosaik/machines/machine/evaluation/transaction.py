@@ -16,26 +16,28 @@ the type of a key to one that needs the other form.
 `Rows.apply`, on the leader as on any member.
 """
 
-import logging
-from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections import defaultdict, deque
+from collections.abc import Callable
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final
 
 from mosaik.encoding.annotations import annotations_within, class_in
-from mosaik.encoding.records import retired_of
 from mosaik.errors import AdditionNotInForce, CodecError
 from mosaik.machines.machine.cells import (
-    HEADERS,
-    CellCodec,
-    header_id,
     intern_headers,
     is_same_cell,
 )
-from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
-from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.schedule import TimerChanges
-from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
+from mosaik.machines.machine.declarations.state import Attribute
+from mosaik.machines.machine.evaluation.pending_defaults import set_marks
+from mosaik.machines.machine.evaluation.workspace import (
+    LARGE_ROW,
+    VIEWS,
+    Workspace,
+    emptied,
+    is_large,
+)
 from mosaik.machines.machine.indexes.keeper import IndexKeeper, IndexScope
 from mosaik.machines.machine.indexes.view import write_refusal
 from mosaik.machines.machine.rows.collection import Cell, Collection
@@ -44,150 +46,21 @@ from mosaik.machines.machine.rows.store import (
     DROP,
     INDEXED,
     MOVE,
-    PUT,
     SORTED,
     VALUE,
     Change,
-    Rows,
 )
 from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, requested_changes
 from mosaik.machines.machine.views.access import UNSAVED, Access, changed_by_query
-from mosaik.machines.machine.views.deques import DequeView
+from mosaik.machines.machine.views.checked import CheckedElements
 from mosaik.machines.machine.views.elements import Elements
-from mosaik.machines.machine.views.mappings import (
-    CounterView,
-    DefaultDictView,
-    DictView,
-    OrderedDictView,
-    TableView,
-)
-from mosaik.machines.machine.views.sets import SetView
 from mosaik.machines.machine.views.view import ContainerView, elements_of, view_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.values.classes import remember
-from mosaik.state_machine.values.copying import copy_value
-from mosaik.state_machine.values.kinds import find_kind
-from mosaik.state_machine.values.sets import StableSet
 from mosaik.state_machine.values.stream import pack
-from mosaik.state_machine.values.table import Table
 
-_VIEWS: Final[dict[Any, type[ContainerView]]] = {
-    dict: DictView,
-    OrderedDict: OrderedDictView,
-    defaultdict: DefaultDictView,
-    Counter: CounterView,
-    Table: TableView,
-    set: SetView,
-    StableSet: SetView,
-    deque: DequeView,
-}
-#: A default with more elements gets its rows in advance, because a command may lack the time.
-_LARGE_DEFAULT: Final = 100
-_LARGE_ROW: Final = 16 << 10
 #: What a default raises that cannot be rows. It fails the commands that use it, and not the group.
 UNSAVABLE: Final = (CodecError, TypeError, ValueError)
-
-log = logging.getLogger("mosaik.groups")
-
-
-class Workspace:
-    """What the transactions of one machine share.
-
-    They may write only what `schema` has, and leave out the fields that the version `drops` has retired.
-    `kept` names the attributes that keep their rows even if they have their default.
-    """
-
-    def __init__(
-        self,
-        state: DeclaredState,
-        schema: RowSchema | None = None,
-        drops: int = 1,
-        defaults: Defaults = OF_CODE,
-    ) -> None:
-        self.attributes: Final = state.attributes_with(defaults)
-        self.classes: Final = state.classes_for(schema, drops, defaults)
-        self._lost: Final = defaults.lost
-        self.codec: Final = CellCodec(self.classes)
-        self._schema: Final = schema
-        self.absent_names: Final = self.attributes.keys() - (schema or self).attributes
-        large = {name for name, each in self.attributes.items() if _is_large(each.default)}
-        self.kept: Final = (large | defaults.unrecorded) - self.absent_names
-        #: `RowSchema.absent_kinds` of each attribute that has some.
-        self.widened: Final = {
-            name: kinds
-            for name, each in self.attributes.items()
-            if schema is not None and (kinds := schema.absent_kinds(name, each.of))
-        }
-        #: `RowSchema.find_absent` by header.
-        self._absent: Final[dict[bytes, str]] = {}
-        #: The empty container for the cell of each head.
-        self.empties: Final[dict[Cell, Any]] = {}
-        self.default_cells: Final = {
-            name: self.codec.encode(each.default, each.where, lambda: None)[0]
-            for name, each in self.attributes.items()
-            if name not in self.kept
-        }
-        self._reported: Final[set[str]] = set()
-
-    def initial(self, name: str) -> Any:
-        """Return the value of an attribute that has no rows."""
-        attribute = self.attributes[name]
-        if name in self._lost:
-            raise CodecError(
-                f"{attribute.where} has its earlier default, which is too large for the log. Run "
-                "that default again, and change it once a command has assigned the attribute"
-            )
-        return attribute.initial()
-
-    def require_in_schema(self, changes: list[Change], headers: Iterable[bytes]) -> None:
-        """Raise an error if changes, whose cells have some of these headers, exceed the schema."""
-        if (schema := self._schema) is None:
-            return
-        for change in changes if self.absent_names else ():
-            for name in change[1] if change[0] == MOVE else (change[1],):
-                if name in self.absent_names and change[0] != DROP:
-                    raise self._not_in_force(self.attributes[name].where, schema)
-        for header in headers:
-            if (absent := self._absent.get(header)) is None:
-                absent = remember(self._absent, header, schema.find_absent(self.classes, header))
-            # The header may be that of a default, which is not written.
-            for change in changes if absent else ():
-                if any(type(cell) is bytes and header_id(header) in cell for cell in change):
-                    raise self._not_in_force(absent, schema)
-
-    def _not_in_force(self, what: str, schema: RowSchema) -> Exception:
-        version = schema.version
-        retired = [it.where for it in self.attributes.values() if retired_of(it.of) <= version]
-        fields = schema.absent_fields()
-        retired += [f"{cls.__name__}.{it.name}" for cls, it in fields if it.retired <= version]
-        if what in retired:
-            return CodecError(
-                f"{what} cannot be stored, because version {version} is in force and lacks it. It "
-                "is retired, so leave it at its default"
-            )
-        return AdditionNotInForce.of(f"it stores {what}")
-
-    def report_large_rows(self, rows: Rows, changes: list[Change]) -> None:
-        """Warn, once per attribute, if one of these changes will replace a large row with another."""
-        for change in changes:
-            name, cell = change[1], change[-1]
-            if type(cell) is not bytes or len(cell) <= _LARGE_ROW or name in self._reported:
-                continue
-            old: Any = rows.heads.get(name) if change[0] == DEFINE else None
-            if change[0] == PUT and name in rows.collections and rows.collections[name].count:
-                collection = rows.collections[name]
-                is_comparable = isinstance(change[2], collection.end(0).__class__)
-                old = collection.get(change[2]) if is_comparable else None
-            if old is not None and name in self.attributes:
-                self._reported.add(name)
-                log.warning(
-                    "%s%s is one row of %d KiB, which each change writes to the log again. Keep "
-                    "what grows in an attribute that has a row per element: a deque, a Table, or "
-                    "a dict or set whose keys are text, numbers or tuples of them",
-                    self.attributes[name].where,
-                    "[value]" if change[0] == PUT else "",
-                    len(cell) >> 10,
-                )
 
 
 class Transaction:
@@ -231,6 +104,12 @@ class Transaction:
     def keep_indexes(self, scope: IndexScope) -> None:
         """Maintain the indexes, which are otherwise read as plain tables. Call it first."""
         self._indexes = IndexKeeper(scope, self.access, self.get, self._values)
+
+    def require_declared_index(self, name: str) -> None:
+        """Refuse to read an index that is maintained under another definition than this code's."""
+        if name in self._workspace.redefined:
+            where = self._workspace.attributes[name].where
+            raise AdditionNotInForce.of(f"it reads the changed index {where}")
 
     def update_indexes(self, *, is_final: bool) -> None:
         """Call it when a command has returned. Raise `DuplicateKey` if that must be rejected."""
@@ -306,25 +185,37 @@ class Transaction:
         if (head := access.rows.heads.get(name)) is None:
             return self._split(attribute, self._workspace.initial(name))
         kind, cell = head
-        if kind == VALUE:
+        workspace, require_fit = self._workspace, None
+        if workspace.read_guard and (
+            require_fit := workspace.read_guard.reader(name, head, access)
+        ):
+            require_fit(None)
+        if name in workspace.unshared:
+            value = workspace.with_own_factory(name, access.decode(cell, where, False))
+        elif kind == VALUE:
             value = access.decode(cell, where, access.is_query)
+        elif (value := workspace.empties.get(cell)) is None:
+            value = remember(workspace.empties, cell, access.decode(cell, where, False))
+        if kind == VALUE:
             self._loaded[name] = cell
             return value
-        if (empty := self._workspace.empties.get(cell)) is None:
-            empty = remember(self._workspace.empties, cell, access.decode(cell, where, False))
-        elements = Elements(access, where, empty, access.rows.collections[name], name)
+        if require_fit is None:
+            elements = Elements(access, where, value, access.rows.collections[name], name)
+        else:
+            elements = CheckedElements(access, where, value, access.rows.collections[name], name)
+            elements.require_fit = require_fit
         self._opened.append(elements)
-        return view_of(_VIEWS[empty.__class__], elements)
+        return view_of(VIEWS[value.__class__], elements)
 
     def _split(self, attribute: Attribute, value: Any) -> Any:
         """Return a view of new rows for a container that gets a row per element, or else the value."""
         cls = value.__class__
-        if cls not in _VIEWS or not attribute.has_rows(cls) or getattr(value, "__dict__", None):
+        if cls not in VIEWS or not attribute.has_rows(cls) or getattr(value, "__dict__", None):
             return value
-        rows = Collection(is_indexed=_VIEWS[cls].is_indexed)
-        elements = Elements(self.access, attribute.where, _emptied(value), rows, None)
+        rows = Collection(is_indexed=VIEWS[cls].is_indexed)
+        elements = Elements(self.access, attribute.where, emptied(value), rows, None)
         self._opened.append(elements)
-        view: Any = view_of(_VIEWS[cls], elements)
+        view: Any = view_of(VIEWS[cls], elements)
         elements.is_writable = True
         if cls is deque:
             view.extend(value)
@@ -358,12 +249,12 @@ class Transaction:
         self._workspace.report_large_rows(access.rows, changes)
         if moves:
             changes.insert(0, (MOVE, moves))
-        if access.headers or self._workspace.absent_names:
-            self._workspace.require_in_schema(changes, access.headers)
+        if (guard := self._workspace.write_guard) is not None:
+            guard.require_storable(changes, access)
+            marks = (self._workspace.marks.get(name, ()) for name in self._values)
+            changes += set_marks(access.rows, chain.from_iterable(marks))
         if changes and access.headers:
             changes += intern_headers(access.rows, access.headers)
-        if self._workspace.widened:
-            self._require_recorded_kinds(changes)
         if self.timers is not None:
             changes += self.timers.changes()
         if self.tasks:
@@ -371,19 +262,6 @@ class Transaction:
                 access.rows, self.tasks, access.check, ends_task=self.ends_task
             )
         return changes
-
-    def _require_recorded_kinds(self, changes: list[Change]) -> None:
-        """Refuse a value that only a wider type allows. Cells do not show that, so read the changed ones."""
-        workspace, rows = self._workspace, self.access.rows.fork()
-        written = [change for change in changes if change[0] in (DEFINE, PUT)]
-        names = sorted(workspace.widened.keys() & {change[1] for change in written})
-        rows.apply([(DEFINE, name, *rows.heads[name]) for name in names if name in rows.heads])
-        rows.apply(change for change in written if change[1] in (*names, HEADERS))
-        reader = Transaction(workspace, Access(rows, workspace.codec, self.access.check, True))
-        for name in names:
-            value, of = copy_value(reader.get(name)), workspace.attributes[name].of
-            if found := find_kind(value, of, name, workspace.widened[name]):
-                raise AdditionNotInForce.of(f"it stores {found}")
 
     def kept_defaults(self) -> list[Change]:
         """Return the changes that give each default its rows if it is large, or the record lacks it."""
@@ -395,8 +273,10 @@ class Transaction:
 
     def small_default(self, name: str) -> list[Change]:
         """Return the changes that would store a default in empty rows, or none if it is large."""
-        if _is_large(self._workspace.attributes[name].default):
-            return []
+        return [] if is_large(self._workspace.attributes[name].default) else self.default_rows(name)
+
+    def default_rows(self, name: str) -> list[Change]:
+        """Return the changes that store the default of an attribute that has no rows."""
         changes = self._default_rows(name)
         return changes + intern_headers(self.access.rows, self.access.headers)
 
@@ -410,7 +290,7 @@ class Transaction:
         """Return a remark on the largest attribute that was read as one row, if that is large."""
         sizes = ((len(cell), name) for name, cell in self._loaded.items() if type(cell) is bytes)
         size, name = max(sizes, default=(0, ""))
-        if size <= _LARGE_ROW:
+        if size <= LARGE_ROW:
             return ""
         return (
             f". {self._workspace.attributes[name].where} is one row of {size >> 10} KiB, which each "
@@ -438,7 +318,7 @@ class Transaction:
         changes = self._define(name, elements)
         default = attribute.default
         is_kept = name in self._workspace.kept
-        if default.__class__ in _VIEWS and len(default) == elements.rows.count and not is_kept:
+        if default.__class__ in VIEWS and len(default) == elements.rows.count and not is_kept:
             view = self._split(attribute, attribute.initial())
             if isinstance(view, ContainerView) and pack(changes) == pack(
                 self._define(name, elements_of(view))
@@ -472,19 +352,6 @@ def assigned_form(attribute: Attribute, value: Any) -> Any:
     return value if is_kept else attribute.stored(value)
 
 
-def _is_large(default: Any) -> bool:
-    return default.__class__ in _VIEWS and len(default) > _LARGE_DEFAULT
-
-
 def _may_fill(attribute: Attribute) -> bool:
     classes = (class_in(part) for _, part in annotations_within(attribute.of))
     return isinstance(attribute.default, defaultdict) or defaultdict in classes
-
-
-def _emptied(container: Any) -> Any:
-    cls = container.__class__
-    if cls is deque:
-        return deque[Any]((), container.maxlen)
-    if cls is defaultdict:
-        return defaultdict[Any, Any](container.default_factory)
-    return set[Any]() if cls is StableSet else cls()

@@ -14,9 +14,10 @@ from mosaik.encoding.annotations import (
     union_members,
     variables_of,
 )
-from mosaik.encoding.records import is_record, retired_of, since_of
+from mosaik.encoding.records import is_record, retired_of
 from mosaik.encoding.wire_type import validated_class
 from mosaik.errors import ConfigError
+from mosaik.schema.model import Index
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.table import Table
 
@@ -52,9 +53,7 @@ class IndexOf:
         self._is_unique: Final = bool(unique)
 
     def __repr__(self) -> str:
-        # The log records this text.
-        names = ", ".join(map(repr, (self._source, *self._fields)))
-        return f"IndexOf({names}, unique=True)" if self._is_unique else f"IndexOf({names})"
+        return str(Index(self._source, self._fields, self._is_unique))
 
 
 class DeclaredAttribute(Protocol):
@@ -70,15 +69,13 @@ class DeclaredAttribute(Protocol):
 
 
 class DeclaredIndex(NamedTuple):
-    """A checked index. `text` is its definition in the log, and `getters` read the fields of a record."""
+    """A checked index. `text` spells its `definition`, and `getters` read the fields of a record."""
 
     name: str
     where: str
+    definition: Index
     text: str
-    source: str
     getters: tuple[Callable[[Any], Any], ...]
-    is_unique: bool
-    since: int
     retired: int
 
 
@@ -130,8 +127,8 @@ def _declare(
         _require_types(own, parts if is_unique else [*parts, key], key)
         has_dicts = _is_typed_dict(records[0])
     getters = tuple(methodcaller("get", it) if has_dicts else attrgetter(it) for it in fields)
-    versions = since_of(own.of), retired_of(own.of)
-    return DeclaredIndex(name, own.where, repr(mark), source_name, getters, is_unique, *versions)
+    definition = Index(source_name, fields, is_unique)
+    return DeclaredIndex(name, own.where, definition, str(definition), getters, retired_of(own.of))
 
 
 def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:
@@ -182,9 +179,7 @@ def _field_type(own: DeclaredAttribute, records: list[Any], name: str) -> str:
 
 def _require_retired_with(own: DeclaredAttribute, needed: str, version: int) -> None:
     if version < retired_of(own.of):
-        raise ConfigError(
-            f"{own.where} needs {needed}, which is retired; mark the index with Retired({version}) too"
-        )
+        raise ConfigError(f"{own.where} needs {needed}, which is retired; remove the index")
 
 
 def _require_types(own: DeclaredAttribute, parts: list[str], value: str) -> None:

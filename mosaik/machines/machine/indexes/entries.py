@@ -21,13 +21,13 @@ def entry_of(index: DeclaredIndex, key: Any, record: Any) -> IndexEntry | None:
             if (part := getter(record)) is None:
                 return None
             parts.append(part)
-        if not index.is_unique:
+        if not index.definition.is_unique:
             parts.append(key)
         indexed = parts[0] if len(parts) == 1 else tuple(parts)
         return table_place_of(indexed), indexed, key
     except (AttributeError, TypeError) as error:
         raise TypeError(
-            f"{index.where} cannot hold {index.source}[{preview(key)}]: {error}"
+            f"{index.where} cannot hold {index.definition.source}[{preview(key)}]: {error}"
         ) from error
 
 
@@ -35,8 +35,8 @@ def duplicate_error(index: DeclaredIndex, holder: Any, entry: IndexEntry) -> Dup
     """Return the error for an entry whose place the record with the key `holder` has taken."""
     _, value, key = entry
     return DuplicateKey(
-        f"{index.where} is unique, but {index.source}[{preview(holder)}] and "
-        f"{index.source}[{preview(key)}] both have {preview(value)}. Change or remove one of them",
+        f"{index.where} is unique, but {index.definition.source}[{preview(holder)}] and "
+        f"{index.definition.source}[{preview(key)}] both have {preview(value)}. Change or remove one of them",
         index=index.name,
         value=value,
         keys=(holder, key),

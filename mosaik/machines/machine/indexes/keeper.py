@@ -64,7 +64,7 @@ class IndexKeeper:
                 return value
             if name not in self._scope.may_build:
                 raise AdditionNotInForce.of(f"it reads the index {index.where}")
-            source = self._get(index.source)
+            source = self._get(index.definition.source)
             if self._access.is_query:
                 return scan(index, source)
             self._marks.append((DEFINE, _BUILT + name, VALUE, index.text))
@@ -80,7 +80,7 @@ class IndexKeeper:
             return
         savepoint, access.savepoint = access.savepoint, None
         try:
-            self._trackers[index.name].update(self._get(index.source))
+            self._trackers[index.name].update(self._get(index.definition.source))
         finally:
             access.savepoint = savepoint
 
@@ -89,7 +89,7 @@ class IndexKeeper:
         if self._is_final:
             return
         for name, index in self._scope.indexes.items():
-            if (is_final or index.is_unique) and self._is_due(index):
+            if (is_final or index.definition.is_unique) and self._is_due(index):
                 self._get(name)
                 self._refresh(index)
         self._is_final = is_final
@@ -100,7 +100,7 @@ class IndexKeeper:
         if index.name in self._trackers:
             return True
         if _is_built(index, self._access.rows):
-            return index.source in self._loaded
+            return index.definition.source in self._loaded
         return index.name in self._scope.must_build
 
     def finish(self) -> list[Change]:
@@ -118,8 +118,8 @@ def _is_built(index: DeclaredIndex, rows: Rows) -> bool:
     return rows.heads.get(_BUILT + index.name) == (VALUE, index.text)
 
 
-def drop_obsolete(indexes: Mapping[str, DeclaredIndex], rows: Rows, version: int) -> list[Change]:
-    """Return the changes that remove each built index that this code will not maintain in a version."""
+def drop_obsolete(indexes: Mapping[str, DeclaredIndex], rows: Rows) -> list[Change]:
+    """Return the changes that remove each built index that is not among these."""
     built = {name.removeprefix(_BUILT) for name in rows.heads if name.startswith(_BUILT)}
-    kept = {name for name, it in indexes.items() if version < it.retired and _is_built(it, rows)}
+    kept = {name for name, it in indexes.items() if _is_built(it, rows)}
     return [(DROP, prefix + name) for name in sorted(built - kept) for prefix in ("", _BUILT)]

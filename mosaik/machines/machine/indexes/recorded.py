@@ -1,48 +1,39 @@
-"""The indexes in a `MachineRecord`, and their comparison with the code.
+"""The indexes that are in force. A leader maintains each as it is recorded, whatever its own code declares.
 
-A record has the definition among the kinds of the attribute, as in ``IndexOf('orders', 'customer') | Table``.
-To mosaik 0.10, a plain `Table` of that name is thus a narrower type. So it refuses such code too, which as
-the leader would let the index go stale.
+So a release can remove or change an index while other members still read it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable
+from typing import Any
 
-from mosaik.machines.machine.indexes.declaration import DeclaredAttribute, DeclaredIndex
-from mosaik.primitives.machine_record import ROW_SCHEMA, MachineRecord
-from mosaik.schema.change import SchemaChange, needs_mark
-
-
-def _definition_in(kinds: str) -> str:
-    return kinds.removesuffix(" | Table") if kinds.startswith("IndexOf(") else ""
+from mosaik.encoding.records import NEVER
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.schema.model import Attribute
 
 
-def indexes_in_force(
-    indexes: Mapping[str, DeclaredIndex], record: MachineRecord, *, has_peers: bool
-) -> set[str]:
-    """Name the indexes that must be built before a record comes into force.
+def undeclared_indexes(schema: RowSchema) -> dict[str, DeclaredIndex]:
+    """Return the indexes in force that this code lacks, or defines in another way."""
+    return {
+        name: DeclaredIndex(
+            name=name,
+            where=attribute.label or name,
+            definition=index,
+            text=str(index),
+            getters=tuple(_getter(schema, field) for field in index.fields),
+            retired=NEVER,
+        )
+        for name, attribute in schema.stored.attributes.items()
+        if (index := attribute.index)
+        and index != schema.code.attributes.get(name, Attribute()).index
+    }
 
-    A record without a schema keeps no peer's code out, so only a harness may go by its own marks.
-    """
-    types = dict(record.types)
-    if ROW_SCHEMA not in types and not has_peers:
-        return {name for name, it in indexes.items() if it.since <= record.version}
-    return {name for name, it in indexes.items() if _definition_in(types.get(name, "")) == it.text}
 
+def _getter(schema: RowSchema, stored_name: str) -> Callable[[Any], Any]:
+    names = {it.cls: it.field.name for it in schema.fields() if it.field.stored_name == stored_name}
 
-def changed_indexes(
-    attributes: Mapping[str, DeclaredAttribute], record: MachineRecord
-) -> dict[str, SchemaChange]:
-    """Refuse each attribute whose `IndexOf` was added, changed or removed, by name."""
-    types, version = dict(record.types), record.version + 1
-    changes: dict[str, SchemaChange] = {}
-    for name in sorted(attributes.keys() & types.keys()):
-        old, new = _definition_in(types[name]), str(attributes[name].index or "")
-        if old != new:
-            plain = "a plain attribute"
-            changes[name] = needs_mark(
-                f"{attributes[name].where} was changed from {old or plain} to {new or plain}, but "
-                "every leader must maintain it in the same way",
-                "Restore it, and declare the new one under another name. To remove the old one, add "
-                f"Retired({version}) to its annotation, and declare the machine with version={version}",
-            )
-    return changes
+    def get(record: Any) -> Any:
+        name = names.get(record.__class__)
+        return record.get(stored_name) if name is None else getattr(record, name)
+
+    return get

@@ -3,33 +3,31 @@
 A `Machine` replays no command, so its code must fit only the newest record. While it differs from an earlier
 one, the node applies the log but runs no command or query. It stops if it catches up in that state.
 
-Code *fits* a record if it can read all that the record allows. It may have more, which comes into force with
-another record of the same version; see `recording`.
+Code *fits* a record unless one of its changes needs a mark. Its changes come into force with another record
+of the same version; see `recording`.
 """
 
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from msgspec import DecodeError
-from msgspec.structs import replace
 
 from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
+from mosaik.machines.machine.evaluation.pending_defaults import marks_in
 from mosaik.machines.machine.evaluation.retirement import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import recording
-from mosaik.machines.machine.replication.comparison import StateComparison
-from mosaik.primitives.machine_record import (
-    ROW_SCHEMA,
-    MachineRecord,
-    revision_of,
-    structure_of,
-    with_protocol,
-    with_revision,
+from mosaik.machines.machine.replication.default_edits import (
+    default_flaw,
+    edited_defaults,
+    edited_fingerprints,
 )
+from mosaik.primitives.machine_record import MachineRecord, with_protocol
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import name_in
@@ -40,7 +38,19 @@ from mosaik.schema.change import (
     describe_refusals,
     needs_mark,
 )
+from mosaik.schema.compare import compare
+from mosaik.schema.contents import Recorded
+from mosaik.schema.recorded import (
+    has_rows,
+    is_pinned,
+    is_typed,
+    read_record,
+    structure_of,
+    with_contents,
+)
+from mosaik.schema.verdicts import judge
 
+_CONVERSION: Final = "the schema format of mosaik 0.12"
 _MALFORMED: Final = (
     AttributeError,
     DecodeError,
@@ -57,37 +67,31 @@ class RowsCode(MachineCode):
     def __init__(self, machine: AnyMachine, runner: Runner) -> None:
         self._runner = runner
         self._definition = runner.definition
-        self._types = tuple(self._definition.describe_types().items())
         # The leader asks at each poll.
-        self._amended = lru_cache(maxsize=1)(self._amend)
-        self._has_changes = lru_cache(maxsize=1)(self._differs_from)
+        self._amended = lru_cache(maxsize=1)(partial(recording.amended, self._definition))
         super().__init__(machine)
 
     def record(self, version: int) -> MachineRecord:
         # The code of an earlier version may have narrower types, which this code does not know.
-        return replace(
-            super().record(version), types=self._types if version == self.version else ()
-        )
+        schema = self._definition.state_schema if version == self.version else None
+        return with_contents(super().record(version), Recorded(schema))
 
     def successor(self, previous: MachineRecord | None, version: int) -> MachineRecord:
-        structure = self.record(version)
-        if previous is not None:
-            structure = recording.with_barrier(structure, previous)
-            previous = self._own_part(previous)
-        return recording.successor(self._definition, structure, previous)
+        if previous is None:
+            return recording.first(self._definition, self.record(version))
+        marks = marks_in(self._runner.rows)
+        previous = self._own_part(previous)
+        return recording.successor(self._definition, self.record(version), previous, marks)
 
     def amended(self, record: MachineRecord) -> MachineRecord:
-        return self._amended(record) if self.describes(record) else record
-
-    def _amend(self, record: MachineRecord) -> MachineRecord:
-        return recording.amended(self._definition, record)
+        return self._amended(record, marks_in(self._runner.rows)) if is_pinned(record) else record
 
     def has_changes(self, record: MachineRecord) -> bool:
-        return record.version == self.version and self._has_changes(record)
+        return record.version == self.version and structure_of(record) != self._structure
 
-    def _differs_from(self, record: MachineRecord) -> bool:
-        is_other = structure_of(record) != structure_of(self.record(self.version))
-        return is_other or recording.is_outdated(self._definition, record)
+    @cached_property
+    def _structure(self) -> bytes:
+        return structure_of(self.record(self.version))
 
     @cached_property
     def declaration(self) -> MachineRecord:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -95,21 +99,24 @@ class RowsCode(MachineCode):
 
     def can_complete(self, record: MachineRecord) -> bool:
         """Return True if a record lacks a schema of commands or of rows that this code can supply."""
+        if is_pinned(record) and not is_typed(record):
+            return False  # That would end the way back to mosaik 0.11, so it waits as an addition does.
         if not self.describes(record):
             return super().can_complete(record)
-        is_newest = record.version == self.version
-        return is_newest and all(path != ROW_SCHEMA for path, _ in record.types)
+        return record.version == self.version and read_record(record).schema is None
 
     def is_unpinned(self, record: MachineRecord) -> bool:
+        return self._is_of_rows(record) and bool(record.schema) and not is_pinned(record)
+
+    def _is_of_rows(self, record: MachineRecord) -> bool:
         # After a rebind, the record has another signature.
-        is_of_rows = self.describes(record) or ROW_SCHEMA in dict(record.types)
-        return is_of_rows and bool(record.schema) and revision_of(record) is None
+        return self.describes(record) or has_rows(record)
 
     def require(self, record: MachineRecord, where: str) -> GroupMismatch | None:
         self.require_version(record.version, where)
         if self.is_unpinned(record):
             return unpinned_error(where)
-        if not self.describes(record) or record == self.declaration:
+        if not self._is_of_rows(record) or record == self.declaration:
             return None
         if not (refusals := describe_refusals(self.compare(record))):
             return None
@@ -125,16 +132,25 @@ class RowsCode(MachineCode):
             return [needs_mark(text, "Check the node that wrote it")]
 
     def _compare(self, record: MachineRecord) -> list[SchemaChange]:
-        own = self.record(self.version)
-        state = StateComparison(self._name, self._definition.state, own, record)
         changes = self._compare_commands(dict(record.schema), record.version, record.version)
         if record.version < self.version:
             in_force = dict(self.schemas[record.version - 1])
             marked = self._compare_commands(in_force, self.version, record.version)
             changes += [each for each in marked if each.verdict is not Verdict.NEEDS_MARK]
             changes.insert(0, addition(f"version {self.version}"))
-        changes += state.changes()
+        changes += self._compare_state(record)
         return sorted(dict.fromkeys(changes), key=lambda each: [*Verdict].index(each.verdict))
+
+    def _compare_state(self, record: MachineRecord) -> list[SchemaChange]:
+        state, own, version = self._definition.state, self._definition.state_schema, record.version
+        schema, recorded = self._definition.row_schema(record), read_record(record, own)
+        old = schema.stored if recorded.schema is None else recorded.schema.without_retired()
+        flaw = partial(default_flaw, state, schema)
+        differences = compare(self._name, old, own, recorded.history, version)
+        changes = [judge(each, version, flaw) for each in differences]
+        if not is_typed(record):
+            changes += [addition(_CONVERSION), *edited_fingerprints(state, schema, record)]
+        return [*changes, *edited_defaults(state, schema)]
 
     def _compare_commands(
         self, recorded: dict[str, str], version: int, in_force: int
@@ -148,6 +164,10 @@ class RowsCode(MachineCode):
         return compare_calls(self._name, recorded, own, defaults, in_force)
 
     def require_state(self, record: MachineRecord) -> None:
+        stored, own = self._definition.row_schema(record).stored, self._definition.state.attributes
+        for name, attribute in stored.attributes.items():
+            if name not in own and attribute.index is None and name in self._runner.rows.heads:
+                raise GroupMismatch(f"{self._name} does not fit: {describe_undeclared(name)}")
         declared = {each.method.name for each in self._definition.commands.values()}
         lacking = command_names(dict(record.schema)) - declared if self.describes(record) else ()
         if (timer := find_timer_of(self._runner.rows, lacking)) is not None:
@@ -162,10 +182,6 @@ class RowsCode(MachineCode):
         self._runner.enforce(self._own_part(record))
 
     def _own_part(self, record: MachineRecord) -> MachineRecord:
-        """After a rebind, the record is another machine's, but rows and timers still need its defaults."""
-        if self.describes(record):
-            return record
-        revision = revision_of(record)
-        if revision is None:
-            return MachineRecord(record.version)
-        return with_revision(replace(record, signature=b"", types=()), revision)
+        """Return an empty record in place of one of another machine that binds nothing."""
+        is_binding = self.describes(record) or is_pinned(record)
+        return record if is_binding else MachineRecord(record.version)

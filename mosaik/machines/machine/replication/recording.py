@@ -1,217 +1,184 @@
-"""Build the `MachineRecord`s with which the leader logs the schema and the defaults of a `Machine`.
+"""Builds the records of a `Machine`.
 
 Theory of operation
 -------------------
-A record has a *structure*, which is the commands and the `RowSchema`, and the defaults of what rows and calls
+A record has a *structure*, which is the calls and the `StateSchema`, and the defaults of what rows and calls
 may leave out. The two change at different times:
 
 * The structure comes from the code, once every member has the same: `successor`.
-* A default is recorded once, and every later record carries it over. For a new attribute, field or argument,
-  that happens before a leader with that code runs a command: `amended`. A row or a timer may hold the default
-  of a part that is not in force, by leaving it out, so even that must not change. Older code ignores such a
-  default, and the next `successor` drops it if the part was rolled back.
+* The default of a new attribute, field or argument is recorded before a leader with that code runs a command:
+  `amended`. No member is refused because of it, so that needs no agreement.
 
-A record also has the fingerprints of the recorded defaults, as those of mosaik 0.11.0 do. From the first
-change of the structure on, it lists a class that makes 0.10 refuse the data: `with_barrier`.
+Every later record carries a default over if its part is in force, or if the rows may depend on it; see
+`pending_defaults`. The exception is one that the new type does not allow, which `Transition` writes out.
 """
 
-import dataclasses
-import json
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from mosaik.encoding.records import RecordField, retired_of
+from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.machine.declarations.row_schema import RowSchema
-from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.declarations.row_schema import RowSchema, StoredField
+from mosaik.machines.machine.evaluation.pending_defaults import (
+    ARGUMENTS_MARK,
+    attribute_mark,
+    field_mark,
+)
 from mosaik.machines.machine.evaluation.recorded_defaults import (
     encode_attribute,
     encode_value,
-    field_key,
     read_defaults,
 )
-from mosaik.machines.machine.evaluation.transaction import UNSAVABLE, Workspace
-from mosaik.primitives.machine_record import (
-    ATTRIBUTE_DEFAULT,
-    BARRIER_CLASS,
-    CALL_DEFAULT,
-    CLASS_FORM,
-    FIELD_DEFAULT,
-    ROW_SCHEMA,
-    MachineRecord,
-    call_defaults_of,
-    default_rows_of,
-    recorded_defaults,
-    revision_of,
-    structure_of,
-    with_defaults,
-    with_revision,
-)
+from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
+from mosaik.machines.machine.evaluation.transition import replaced_defaults
+from mosaik.machines.machine.evaluation.workspace import Workspace
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
 from mosaik.schema.calls.tree import Pairs, tree_of
-from mosaik.state_machine.values.forms import describe_form
+from mosaik.schema.contents import EncodedDefaults
+from mosaik.schema.model import StateSchema
+from mosaik.schema.recorded import is_typed, read_record, structure_of, with_contents, with_defaults
+from mosaik.schema.renames import renamed_keys
 
-#: The bytes that one record adds for the defaults of attributes, and again for those of fields.
-_MAX_NEW_BYTES: Final = 16 << 10
+K = TypeVar("K", str, tuple[str, str])
 
-_Field = tuple[Any, RecordField]
+#: The bytes that one record adds for the defaults of attributes, and again for fields and for arguments.
+_MAX_NEW_BYTES: Final = 12 << 10
+
+
+def first(definition: Definition, structure: MachineRecord) -> MachineRecord:
+    """Return the record with which this code starts a group."""
+    schema = definition.row_schema(structure)
+    names = schema.stored.attributes
+    return with_defaults(structure, _encoded(definition, schema, OF_CODE, names, ()))
 
 
 def successor(
-    definition: Definition, structure: MachineRecord, previous: MachineRecord | None
+    definition: Definition, structure: MachineRecord, previous: MachineRecord, marks: Container[str]
 ) -> MachineRecord:
-    """Return a record with this code's ``structure``, and the defaults that ``previous`` has fixed."""
-    state, version = definition.state, structure.version
-    defaults = OF_CODE if previous is None else read_defaults(state, previous)
-    schema = state.schema_of(structure)
-    fields = [*_omitted_fields(state, schema, previous, defaults)]
-    hashes = tuple(sorted(state.default_fingerprints(version, defaults).items()))
-    record = _with_fingerprints(state, replace(structure, defaults=hashes), fields, defaults)
-    # An attribute that always has rows has no default to carry over.
-    if previous is not None:
-        inherited = [it for it in previous.defaults if it[0] in defaults.lost & schema.attributes]
-        record = replace(
-            record, defaults=tuple(sorted(dict([*record.defaults, *inherited]).items()))
-        )
-    workspace = Workspace(state, schema, version, defaults)
-    names = schema.attributes - defaults.unrecorded
-    record = _with_forms(record, schema, schema if previous is None else state.schema_of(previous))
-    if previous is not None:  # Not in a declaration: they may depend on the host.
-        fields += schema.private_fields()
-    record = _with_values(record, workspace, schema, names, fields, defaults)
-    if previous is None:
-        return with_revision(record, 0)
-    record = with_defaults(record, CALL_DEFAULT, _call_defaults(definition, structure, previous))
-    is_changed = structure_of(structure) != structure_of(previous)
-    return with_revision(record, (revision_of(previous) or 0) + is_changed)
+    """Return a record with this code's `structure`, and the defaults that `previous` has fixed."""
+    old, new = _without_unused(definition, previous, marks), definition.row_schema(structure)
+    before = read_record(previous)
+    defaults = read_defaults(definition.state, old)
+    replaced = replaced_defaults(old, defaults)
+    attributes = {name: it for name, it in defaults.attributes.items() if name not in replaced}
+    # The other defaults are not needed, and may depend on the host.
+    lacking = {it.key for it in old.fields() if not it.is_in_force or before.schema is None}
+    needed = (lacking | defaults.fields.keys()) - defaults.unfit
+    encoded = _encoded(
+        definition,
+        new._replace(defaults=_of_other_releases(old, new.stored)),
+        Defaults(attributes, defaults.fields),
+        new.stored.attributes,
+        [each for each in new.fields() if each.is_in_force and each.key in needed],
+    )
+    calls, earlier = dict(previous.schema), old.defaults.arguments
+    arguments = {path: each for path, each in earlier.items() if path not in calls}
+    arguments |= omissible_defaults(
+        definition.command_type, structure.version, calls, dict(structure.schema), earlier
+    )
+    contents = replace(
+        read_record(structure),
+        defaults=replace(encoded, arguments=arguments),
+        history=old.history.after(old.stored, new.stored),
+        revision=before.revision + (structure_of(structure) != structure_of(previous)),
+    )
+    return with_contents(structure, contents)
 
 
-def with_barrier(structure: MachineRecord, previous: MachineRecord) -> MachineRecord:
-    """Make mosaik 0.10 refuse a structure that differs from the previous one, and every later one."""
-    path, types = ROW_SCHEMA + BARRIER_CLASS, dict(previous.types)
-    is_changed = ROW_SCHEMA in types and structure_of(structure) != structure_of(previous)
-    if path in types or is_changed:
-        return replace(structure, types=(*structure.types, (path, "{}")))
-    return structure
-
-
-def amended(definition: Definition, record: MachineRecord) -> MachineRecord:
+def amended(definition: Definition, record: MachineRecord, marks: Container[str]) -> MachineRecord:
     """Return a record with the defaults of all that this code adds to it."""
-    state, version = definition.state, record.version
-    defaults, schema = read_defaults(state, record), state.schema_of(record)
-    declared = {name for name, it in state.attributes.items() if version < retired_of(it.of)}
-    names = declared - defaults.attributes.keys() - defaults.unrecorded
-    fields = [(cls, field) for cls, field in schema.absent_fields() if version < field.retired]
-    fields += schema.private_fields()
-    fields = [(cls, field) for cls, field in fields if (cls, field.name) not in defaults.fields]
-    calls = _pending_call_defaults(definition, record)
-    if not calls.items() <= call_defaults_of(record).items():
-        record = with_defaults(record, CALL_DEFAULT, calls, _MAX_NEW_BYTES)
-    if not names and not fields:
-        return record
-    workspace = Workspace(state, schema, version, defaults)
-    return _with_values(record, workspace, schema, names, fields, defaults)
-
-
-def is_outdated(definition: Definition, record: MachineRecord) -> bool:
-    """Return True if a record lacks a form of this code, or has a default of something that it lacks."""
-    state = definition.state
-    schema = state.schema_of(record)
-    if _with_forms(record, schema, schema) != record:
-        return True
-    pending = call_defaults_of(record).keys() - dict(record.schema).keys()
-    keys = {field_key(schema, *each) for each in (*schema.fields(), *schema.private_fields())}
-    return bool(
-        (pending and pending - _pending_call_defaults(definition, record).keys())
-        or default_rows_of(record).keys() - state.attributes.keys()
-        or recorded_defaults(record, FIELD_DEFAULT).keys() - keys
-    )
-
-
-def _omitted_fields(
-    state: DeclaredState, schema: RowSchema, previous: MachineRecord | None, defaults: Defaults
-) -> Iterable[_Field]:
-    """Yield the fields that rows may lack. Other defaults are not needed, and may depend on the host."""
-    before = schema if previous is None else state.schema_of(previous)
-    is_known = previous is None or ROW_SCHEMA in dict(previous.types)
-    for cls, field in schema.fields():
-        # It is "" for a field that every row has, and None for a new one.
-        fingerprint = before.parts[cls].get(field.name) if cls in before.parts else ""
-        is_omitted = fingerprint != "" or field.since > 1 or _is_class_attribute(cls, field)
-        is_omitted = is_omitted or not is_known or (cls, field.name) in defaults.fields
-        if is_omitted and schema.version < field.retired:
-            yield cls, field
-
-
-def _is_class_attribute(cls: Any, field: RecordField) -> bool:
-    """Return True for `field(default=..., init=False)`, which mosaik 0.10 did not write."""
-    declared = getattr(cls, "__dataclass_fields__", {}).get(field.name)
-    return (
-        declared is not None and not declared.init and declared.default is not dataclasses.MISSING
-    )
-
-
-def _with_forms(record: MachineRecord, schema: RowSchema, before: RowSchema) -> MachineRecord:
-    """Add the form of each class to those that it had, because rows keep theirs."""
-    types = dict(record.types)
-    for cls, name in schema.names.items():
-        words = {*describe_form(cls).split(), *before.form_of(cls).split()}
-        if words := words.union(before.former_members(cls)):
-            types[CLASS_FORM + name] = " ".join(sorted(words))
-    return replace(record, types=tuple(types.items()))
-
-
-def _with_fingerprints(
-    state: DeclaredState, structure: MachineRecord, fields: list[_Field], defaults: Defaults
-) -> MachineRecord:
-    version, types = structure.version, dict(structure.types)
-    schema = state.schema_of(structure)
-    for cls, field in fields if ROW_SCHEMA in types else ():
-        path = ROW_SCHEMA + schema.names[cls]
-        if field.name in (parts := json.loads(types[path])):
-            parts[field.name] = state.field_fingerprint(cls, field, version, defaults)
-            types[path] = json.dumps(parts, sort_keys=True)
-    return replace(structure, types=tuple(types.items()))
-
-
-def _with_values(
-    record: MachineRecord,
-    workspace: Workspace,
-    schema: RowSchema,
-    names: Iterable[str],
-    fields: Iterable[_Field],
-    defaults: Defaults,
-) -> MachineRecord:
-    """Add the defaults of some attributes and fields: all that were recorded, and the others that fit."""
-    # The values for each prefix, by whether they are recorded already.
-    values: dict[tuple[bool, str], dict[str, bytes]] = {}
-    for name in names:
-        if encoded := encode_attribute(workspace, name):
-            values.setdefault((name in defaults.attributes, ATTRIBUTE_DEFAULT), {})[name] = encoded
-    for cls, field in fields:
-        with suppress(*UNSAVABLE):
-            encoded = encode_value(workspace.classes, defaults.of_field(cls, field))
-            kind = (cls, field.name) in defaults.fields, FIELD_DEFAULT
-            values.setdefault(kind, {})[field_key(schema, cls, field)] = encoded
-    for (is_recorded, prefix), each in sorted(values.items(), reverse=True):
-        record = with_defaults(record, prefix, each, None if is_recorded else _MAX_NEW_BYTES)
-    return record
-
-
-def _pending_call_defaults(definition: Definition, record: MachineRecord) -> dict[str, bytes]:
-    """Return the defaults of the parts that this code adds to the commands of a record."""
+    schema = _without_unused(definition, record, marks)
+    defaults = read_defaults(definition.state, schema)
+    names = schema.code.without_retired().attributes.keys() - schema.stored.attributes.keys()
+    fields = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
+    fields = [each for each in fields if each.key not in defaults.fields]
+    encoded = _encoded(definition, schema, defaults, names - defaults.attributes.keys(), fields)
     own = definition.command_calls.schema(record.version)
     pairs = Pairs(tree_of(dict(record.schema)), tree_of(own))
-    return added_defaults(definition.command_type, record.version, pairs, call_defaults_of(record))
+    added = added_defaults(definition.command_type, record.version, pairs, encoded.arguments)
+    arguments = encoded.arguments | _within_limit(added, encoded.arguments)
+    by_tag = renamed_keys(encoded.fields, schema.recorded_tags)
+    return with_defaults(record, EncodedDefaults(encoded.attributes, by_tag, arguments))
 
 
-def _call_defaults(
-    definition: Definition, structure: MachineRecord, previous: MachineRecord
-) -> dict[str, bytes]:
-    """Return the defaults of the parts that timers and older callers may leave out."""
-    old, new, earlier = dict(previous.schema), dict(structure.schema), call_defaults_of(previous)
-    return omissible_defaults(definition.command_type, structure.version, old, new, earlier)
+def _without_unused(
+    definition: Definition, record: MachineRecord, marks: Container[str]
+) -> RowSchema:
+    """Return a record's schema without the defaults that are not in force and have no mark."""
+    schema, calls = definition.row_schema(record), dict(record.schema)
+    if not is_typed(record):  # A leader of mosaik 0.11 sets no marks.
+        return schema
+    defaults, parts = schema.defaults, _parts_of(schema.stored)
+    parts |= {("", name) for name in defaults.attributes if attribute_mark(name) in marks}
+    for tag, fields in defaults.fields.items():
+        parts |= {(tag, name) for name in fields if field_mark(name) in marks}
+    arguments = defaults.arguments.items()
+    used = {path: each for path, each in arguments if path in calls or ARGUMENTS_MARK in marks}
+    return schema._replace(defaults=replace(_selected(defaults, parts), arguments=used))
+
+
+def _of_other_releases(old: RowSchema, new: StateSchema) -> EncodedDefaults:
+    """Return the defaults that stay pending, because they are of a later version or of other code."""
+    defaults = old.defaults
+    parts = {("", name) for name in defaults.attributes}
+    parts |= {(tag, name) for tag in new.classes for name in defaults.fields.get(tag, ())}
+    retired = _parts_of(old.code) - _parts_of(old.code.without_retired())
+    return _selected(defaults, parts - _parts_of(old.stored) - _parts_of(new) - retired)
+
+
+def _parts_of(schema: StateSchema) -> set[tuple[str, str]]:
+    """Return the tag and the name of all that can have a default. An attribute has no tag."""
+    fields = {
+        (tag, it) for tag, cls in schema.classes.items() for it in (*cls.fields, *cls.private)
+    }
+    return fields | {("", name) for name in schema.attributes}
+
+
+def _selected(defaults: EncodedDefaults, parts: set[tuple[str, str]]) -> EncodedDefaults:
+    attributes = {name: each for name, each in defaults.attributes.items() if ("", name) in parts}
+    fields = {
+        tag: {name: each for name, each in values.items() if (tag, name) in parts}
+        for tag, values in defaults.fields.items()
+    }
+    return EncodedDefaults(attributes, {tag: each for tag, each in fields.items() if each})
+
+
+def _encoded(
+    definition: Definition,
+    schema: RowSchema,
+    defaults: Defaults,
+    names: Iterable[str],
+    fields: Iterable[StoredField],
+) -> EncodedDefaults:
+    """Return the defaults of a schema, with those of some more attributes and fields."""
+    workspace = Workspace(definition.state, schema, defaults, definition.drops(schema.version))
+    attributes = {name: each for name in names if (each := encode_attribute(workspace, name))}
+    values: dict[tuple[str, str], bytes] = {}
+    recorded: set[tuple[str, str]] = set()
+    for each in fields:
+        key = each.tag, each.field.stored_name
+        with suppress(*UNSAVABLE):
+            values[key] = encode_value(workspace.classes, defaults.of_field(each.cls, each.field))
+        if each.key in defaults.fields:
+            recorded.add(key)
+    by_tag = {tag: dict(each) for tag, each in schema.defaults.fields.items()}
+    for (tag, name), value in _within_limit(values, recorded).items():
+        by_tag.setdefault(tag, {})[name] = value
+    attributes = schema.defaults.attributes | _within_limit(attributes, defaults.attributes)
+    return replace(schema.defaults, attributes=attributes, fields=by_tag)
+
+
+def _within_limit(values: Mapping[K, bytes], recorded: Container[K]) -> dict[K, bytes]:
+    """Return the values that are `recorded` already, and as many of the smallest others as fit."""
+    chosen: dict[K, bytes] = {}
+    room = _MAX_NEW_BYTES
+    for key in sorted(values, key=lambda key: (len(values[key]), key)):
+        room -= 0 if key in recorded else len(values[key])
+        if key in recorded or room >= 0:
+            chosen[key] = values[key]
+    return chosen

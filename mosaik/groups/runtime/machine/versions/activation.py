@@ -41,6 +41,7 @@ from mosaik.encoding.codec import Codec
 from mosaik.errors import ApplyError, CodecError, FrameTooLarge, Rejected, VersionNotInForce
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
+from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Upgrade
@@ -49,14 +50,10 @@ from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.groups.runtime.port import CorePort
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import (
-    MachineRecord,
-    machine_record_codec,
-    structure_of,
-    with_protocol,
-)
+from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, with_protocol
 from mosaik.primitives.session_header import SessionOp, unwrap
-from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
+from mosaik.schema.change import RowDoesNotFit, SchemaChange, Verdict, describe_refusals
+from mosaik.schema.recorded import is_typed, structure_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
 
@@ -215,6 +212,8 @@ class Activation:
         if version == code.version and all(each == code.declaration for each in declared):
             return code.declaration
         candidates = [each for each in (code.declaration, *declared) if each.version == version]
+        # A member of mosaik 0.11 can serve only a record of that release.
+        candidates = [each for each in candidates if not is_typed(each)] or candidates
         if not candidates:
             return code.successor(None, version)
         # If none fits, this node stops. Its own record of that version would not limit what it stores.
@@ -287,13 +286,13 @@ class Activation:
         return Rollout(self._code, self._applier.machine_record, declared)
 
     def pending_changes(self) -> list[SchemaChange]:
-        """Return the additions of this node's code that are not in force."""
+        """Return the changes of this node's code that wait for a record."""
         code, record = self._code, self._applier.machine_record
         is_ahead = code.describes(record) and (
             code.version > record.version or code.has_changes(record)
         )
         changes = code.compare(record) if is_ahead and code.declaration is not None else []
-        return [each for each in changes if each.verdict is Verdict.ADDITION]
+        return [each for each in changes if each.verdict is not Verdict.FREE or each.subject]
 
     def target(self, view: View) -> int:
         """Return the version that `Group.upgrade` must reach. It may be in force already."""
@@ -401,7 +400,12 @@ class Activation:
             max(record.version, min(it.version for it in bonded)) if is_wanted else record.version
         )
         adds = is_wanted and code.has_changes(record)
-        if rollout.is_unanimous and (version > record.version or adds or not is_complete):
+        may_write = code.declaration is None or protocol >= PROTOCOL_0_12
+        if (
+            may_write
+            and rollout.is_unanimous
+            and (version > record.version or adds or not is_complete)
+        ):
             record = code.successor(record, version)
         else:
             # Code of a later version could not rebuild all that the record in force holds.
@@ -442,12 +446,14 @@ class Activation:
     def _on_migration_failed(self, error: ApplyError) -> None:
         proposal, self._proposal = self._proposal, None
         assert proposal is not None
-        kind = type(error.__cause__).__name__
+        kind = type(cause := error.__cause__).__name__
+        if isinstance(cause, RowDoesNotFit):
+            kind += f": {cause}"
         failure = MigrationFailure(proposal.record.version, kind, str(error)[:_MAX_REASON])
         self._failure = failure, proposal
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
         log.error(message, self._port.name, error, self._applier.version, exc_info=error.__cause__)
-        self._hold_until_recorded()
+        self.poll()  # The defaults of this code must still precede its first command.
 
     def _confirm(self) -> bool:
         """Return True if the members still allow the proposed record. Otherwise withdraw that."""

@@ -5,11 +5,9 @@ from typing import Final
 
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.primitives.ids import PeerId
-from mosaik.primitives.machine_record import (
-    MachineRecord,
-    structure_of,
-)
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.change import Verdict
+from mosaik.schema.recorded import is_typed, structure_of
 
 _MAX_NAMED: Final = 3
 
@@ -47,7 +45,8 @@ class Rollout:
 
     def describe_conflict(self) -> str:
         """Describe a difference that is more than a rollout in progress, or return ""."""
-        if len({*self._structures.values()} - {structure_of(self._record)}) > 1:
+        typed = {structure_of(each) for each in self._declared.values() if is_typed(each)}
+        if len(typed - {structure_of(self._record)}) > 1:
             return self._describe_differences()
         return ""
 
@@ -69,13 +68,14 @@ class Rollout:
         """Say how members that declare one schema differ from this node."""
         declared = self._declared[peers[0]]
         s = "s" if len(peers) == 1 else ""
+        if not is_typed(declared):
+            return f"{_names(peers)} run{s} mosaik 0.11"
         if declared.version != self._code.version:
             return f"{_names(peers)} run{s} version {declared.version}"
         changes = self._code.compare(declared)
         lacking = [each.text for each in changes if each.verdict is Verdict.ADDITION]
         # The comparison takes what only the member has for something that this code has removed.
-        others = [each.text.partition(" was ")[0] for each in changes if each.text not in lacking]
-        others = [each for each in others if not each.startswith("default of ")]
+        others = [each.subject for each in changes if each.subject and each.text not in lacking]
         parts = [
             f"{verb} {', '.join(names[:_MAX_NAMED]):.300}"
             for verb, names in ((f"lack{s}", lacking), (f"differ{s} in", others))

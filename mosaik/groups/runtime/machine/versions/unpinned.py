@@ -18,8 +18,9 @@ from mosaik.errors import CorruptEntry, GroupMismatch
 from mosaik.groups.runtime.log.open import OpenedLog
 from mosaik.groups.runtime.machine.apply import READ_BYTES
 from mosaik.groups.runtime.machine.versions.code import MachineCode
-from mosaik.primitives.machine_record import MachineRecord, machine_record_of, revision_of
+from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.membership import Replica
+from mosaik.schema.recorded import is_pinned
 
 
 def unpinned_error(where: str) -> GroupMismatch:
@@ -44,7 +45,7 @@ async def refuse_unpinned(code: MachineCode, opened: OpenedLog) -> None:
         record, index = stored.snapshot.metadata.machine, stored.snapshot.last_included.index
     with suppress(CorruptEntry):  # The replay finds it too, and has it repaired.
         # Every record after a pinned one is pinned, so most logs need one read at most.
-        while index < stored.last_id.index and revision_of(record) is None:
+        while index < stored.last_id.index and not is_pinned(record):
             record, index = await opened.call(partial(_advance, opened, record, index))
         if code.is_unpinned(record):
             raise unpinned_error("in this node's log")

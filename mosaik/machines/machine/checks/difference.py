@@ -1,0 +1,197 @@
+"""`Difference`: finds the stored values that one schema allows and another does not.
+
+Theory of operation
+-------------------
+One check serves three purposes:
+
+=====================  ================  ==============================================================
+allowed by             but not by
+=====================  ================  ==============================================================
+this code              the record        A command may not store it, because other members cannot read it.
+the record             this code         A call that reads it fails, so that it is never converted.
+the record in force    the next one      The next record does not come into force.
+=====================  ================  ==============================================================
+
+Python does not enforce annotations, so a row may have a value that neither schema allows. The edit has not
+caused that, so it is no obstacle.
+
+Most cells need no walk. A cell can be in the difference only if the type of its attribute is narrower, or if
+it names a header whose class is.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from mosaik.machines.machine.cells import HEADERS, find_header
+from mosaik.machines.machine.checks.misfits import Inspector, Misfit
+from mosaik.machines.machine.checks.stored import Stored, header_ids, parse
+from mosaik.machines.machine.rows.collection import Cell, Row, split_key
+from mosaik.machines.machine.rows.store import INDEXED, Rows
+from mosaik.schema.model import (
+    ANY,
+    Attribute,
+    Class,
+    ClassKind,
+    EnumValue,
+    Field,
+    StateSchema,
+    Type,
+    unions_within,
+)
+from mosaik.schema.subtyping import CONTAINERS, MAPPINGS, uncovered
+from mosaik.state_machine.values.classes import Header, decode_header, remember
+from mosaik.state_machine.values.shapes import EXTRA
+from mosaik.state_machine.values.stream import unpack
+
+#: Returns the encoded header with an id.
+HeaderOf = Callable[[bytes], bytes]
+#: The kind and the cell of an attribute.
+Head = tuple[int, Cell]
+
+
+class Difference:
+    """The values of `wide` that `narrow` lacks. Without `wide`, all that it lacks. Threads may share it."""
+
+    def __init__(
+        self, wide: StateSchema | None, narrow: StateSchema, former_tags: Mapping[str, str]
+    ) -> None:
+        self._narrow: Final = Inspector(narrow, former_tags, wide or narrow)
+        self._wide: Final = wide and Inspector(wide, former_tags, wide)
+        self._attributes: Final = {
+            name
+            for name, each in narrow.attributes.items()
+            if wide is None or self._is_narrower(wide.attributes.get(name, each), each)
+        }
+        #: Each header by its id, and whether its values can be in the difference.
+        self._headers: dict[bytes, tuple[Header, bool]] = {}
+
+    def concerns(self, name: str, rows: Rows) -> bool:
+        """Return False if an attribute certainly has no such value. It reads only the headers."""
+        if name in self._attributes:
+            return True
+        leaves = rows.collections[HEADERS].scan() if HEADERS in rows.collections else ()
+        ids = (each for places, _, _ in leaves for each in places)
+        return self._has_suspect(ids, partial(find_header, rows))
+
+    def find(self, name: str, head: Head, row: Row | None, header_of: HeaderOf) -> Misfit | None:
+        """Check the head of an attribute, or one of its rows. A cell without bytes is skipped."""
+        kind, container = head
+        key, value = row or (None, container)
+        if kind == INDEXED and key and type(key) is bytes:
+            key = split_key(key)[1]
+        cells = [_tokens(key), _tokens(value)]
+        if name not in self._attributes:
+            ids = [*header_ids(cells[0]), *header_ids(cells[1])]
+            if not self._has_suspect(ids, header_of):
+                return None
+        key, stored = (self._parse(each, header_of) for each in cells)
+        if row is not None:
+            assert type(container) is bytes
+            stored = _holding(self._parse(unpack(container), header_of).header, key, stored)
+        label = self._narrow.schema.attributes.get(name, Attribute()).label
+        return self._find(stored, label or name, lambda schema: schema.attributes.get(name))
+
+    def find_in_default(self, tag: str, name: str, encoded: bytes) -> Misfit | None:
+        """Check the recorded default of a field, whose tokens have their headers in full."""
+        stored = parse([*unpack(encoded), None], decode_header)
+        absent, path = Class(ClassKind.RECORD), self._narrow.schema.label(tag, name)
+        return self._find(stored, path, lambda it: it.classes.get(tag, absent).fields.get(name))
+
+    def find_in_rows(
+        self, name: str, rows: Rows, check: Callable[[], None]
+    ) -> tuple[Misfit, Any] | None:
+        """Return an attribute's first misfit, with the place of its row or None for the head."""
+        head, header_of = rows.heads.get(name), partial(find_header, rows)
+        if head is None or not self.concerns(name, rows):
+            return None
+        if misfit := self.find(name, head, None, header_of):
+            return misfit, None
+        for columns in rows.collections[name].scan() if name in rows.collections else ():
+            check()
+            for place, key, value in zip(*columns, strict=True):
+                if misfit := self.find(name, head, (key, value), header_of):
+                    return misfit, place
+        return None
+
+    def _find(
+        self, stored: Any, path: str, place_in: Callable[[StateSchema], Field | None]
+    ) -> Misfit | None:
+        narrow, wide = self._narrow, self._wide
+        found = narrow.misfits(stored, _type_of(place_in(narrow.schema)), path)
+        if wide is None or not found:
+            return next((each for each in found.values() if not each.is_promotion), None)
+        known = wide.misfits(stored, _type_of(place_in(wide.schema)), path)
+        for position, misfit in reversed(found.items()):
+            if position not in known or known[position].is_promotion > misfit.is_promotion:
+                return misfit
+        return None
+
+    def _parse(self, tokens: list[Any], header_of: HeaderOf) -> Any:
+        return parse(tokens, lambda name: self._header(name, header_of)[0])
+
+    def _has_suspect(self, ids: Iterable[bytes], header_of: HeaderOf) -> bool:
+        return any(self._header(each, header_of)[1] for each in ids)
+
+    def _header(self, name: bytes, header_of: HeaderOf) -> tuple[Header, bool]:
+        if (known := self._headers.get(name)) is None:
+            header = decode_header(header_of(name))
+            known = header, self._is_suspect(header)
+            remember(self._headers, name, known)
+        return known
+
+    def _is_suspect(self, header: Header) -> bool:
+        if self._wide is None:
+            return True
+        if header.is_factory:
+            return self._narrow.lacking_factory(header) != self._wide.lacking_factory(header)
+        before, after = self._wide.schema.classes, self._narrow.schema.classes
+        if not (tag := self._narrow.tag_of(header)):
+            dicts = (tag for tag, cls in after.items() if cls.kind is ClassKind.TYPED_DICT)
+            is_changed = any(before.get(tag, after[tag]) != after[tag] for tag in dicts)
+            return is_changed and header.name in CONTAINERS["dict"]
+        if tag not in before or tag not in after:
+            return tag in before
+        wide, narrow = before[tag], after[tag]
+        # What is no field in one schema may be stored as another attribute, with any value.
+        has_extra = wide.has_extra and EXTRA in header.names
+        names = narrow.fields.keys() if has_extra else narrow.fields.keys() & header.names
+        return (
+            self._lacks_members(tag)
+            or not {wide.scalar, *wide.bases} <= {"", narrow.scalar, *narrow.bases}
+            or not (wide.fields.keys() - narrow.fields.keys()).isdisjoint(header.fields)
+            or (wide.has_room > narrow.has_room and not narrow.fields.keys() >= {*header.names})
+            or any(self._is_narrower(wide.fields.get(it), narrow.fields[it]) for it in names)
+        )
+
+    def _lacks_members(self, tag: str) -> bool:
+        assert self._wide is not None
+        wide, narrow = self._wide.schema.classes.get(tag), self._narrow.schema.classes.get(tag)
+        return bool(wide and narrow and wide.members.keys() - narrow.members.keys())
+
+    def _is_narrower(self, wide: Field | None, narrow: Field) -> bool:
+        of = _type_of(narrow)
+        enums = (it.name for union in unions_within(of) for it in union if type(it) is EnumValue)
+        return bool(uncovered(_type_of(wide), of)) or any(map(self._lacks_members, enums))
+
+
+def _tokens(cell: Cell) -> list[Any]:
+    if type(cell) is not bytes:
+        return [cell, None]
+    return unpack(cell) if cell else [..., None]
+
+
+def _type_of(place: Field | None) -> Type:
+    """An index has what its source has, and the definition in force need not be that of the code."""
+    if place is None or (isinstance(place, Attribute) and place.index is not None):
+        return (ANY,)
+    return place.type
+
+
+def _holding(container: Header, key: Any, value: Any) -> Stored:
+    """Return a container that has one row, so that a union of containers needs no special case."""
+    if container.name == "deque":
+        return Stored(container, [value, None])
+    if container.name == "defaultdict":
+        return Stored(container, [key, value, None])
+    return Stored(container, [key, value] if container.name in MAPPINGS else [key])

@@ -1,0 +1,265 @@
+"""Finds the parts of a stored value that a schema does not allow.
+
+A part must have a type that its place allows. Wherever it is, its class must also be in the schema, with
+each field or member that it has.
+"""
+
+from collections.abc import Hashable, Iterator, Mapping
+from functools import reduce
+from itertools import cycle
+from operator import or_
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from mosaik.machines.machine.checks.stored import Stored
+from mosaik.schema.model import (
+    ANY,
+    Alternative,
+    Class,
+    ClassKind,
+    Constant,
+    Container,
+    EnumValue,
+    Reference,
+    StateSchema,
+    Type,
+    Variable,
+    class_tag,
+)
+from mosaik.schema.subtyping import CONTAINERS, MAPPINGS, steps_of
+from mosaik.state_machine.values.classes import Header
+from mosaik.state_machine.values.shapes import EXTRA, FIELDS_SET, PRIVATE
+
+_STORED_CONTAINERS: Final = frozenset[str]().union(*CONTAINERS.values())
+#: Classes that every member can read, although their headers are those of a declared class.
+_BUILT_IN: Final = ("TzInfo", "frozendict")
+#: The other types for which type checkers accept a standard class.
+_PROMOTIONS: Final[dict[str, tuple[str, ...]]] = {
+    "bool": ("int", "float"),
+    "int": ("float", "Index", "Term"),
+    "Index": ("int", "float"),
+    "Term": ("int", "float"),
+    "datetime": ("date",),
+    "bytearray": ("bytes",),
+    "Digest": ("bytes",),
+    "PeerId": ("Digest", "bytes"),
+    "str": ("Sequence",),
+    "tuple": ("tuple...", "Sequence"),
+    "Cursor": ("tuple", "tuple...", "Sequence"),
+}
+_ANYTHING: Final[Type] = (ANY,)
+
+
+class Misfit(NamedTuple):
+    """What a value has, such as "None in Order.note". It quotes no data.
+
+    Attributes:
+        is_promotion: Whether the type allows it only as a subtype, as `float` allows an int.
+        field: The tag and the name, if it is a field that the schema lacks.
+    """
+
+    text: str
+    is_promotion: bool = False
+    field: tuple[str, str] | None = None
+
+
+#: By their positions in one parsed value, which are the same for every schema.
+Misfits = dict[Hashable, Misfit]
+#: The position of a part, the part, the type of its place, and the path of that place.
+Placed = tuple[Hashable, Any, Type, str]
+
+
+class Inspector:
+    """Checks values against a schema. `labels` is the schema whose names the messages use."""
+
+    def __init__(
+        self, schema: StateSchema, former_tags: Mapping[str, str], labels: StateSchema
+    ) -> None:
+        self.schema: Final = schema
+        self._former_tags = former_tags
+        self._label = labels.label
+
+    def tag_of(self, header: Header) -> str:
+        """Return the present tag of a header's class, or "" for a standard class."""
+        if header.module == "." or (header.name in _BUILT_IN and not header.fields):
+            return ""
+        tag = class_tag(header.name, header.module)
+        return self._former_tags.get(tag, tag)
+
+    def misfits(self, value: Any, of: Type, path: str) -> Misfits:
+        """Return the misfits in a value whose place has a type. `...` fits everywhere."""
+        return self._walk([(None, value, of, path)], {}, {})
+
+    def _walk(
+        self, pending: list[Placed], found: Misfits, tried: dict[Hashable, Misfits]
+    ) -> Misfits:
+        """Values may be deep or cyclic. It recurses only to choose among alike alternatives of a union."""
+        seen: set[Hashable] = set()
+        while pending:
+            position, value, of, path = pending.pop()
+            kind, tag = self._class_of(value)
+            is_atom = not isinstance(value, Stored)
+            if value is ... or (is_atom and kind in of):
+                continue
+            matching = [each for each in of if self._allows(each, value, kind, tag)]
+            if not matching:
+                text = f"{kind or self._label(tag)} in {path}"
+                found[position] = Misfit(text, self._is_promotion(of, kind, tag))
+            if is_atom or (visit := (value, of)) in seen:
+                continue
+            seen.add(visit)
+            if len(matching) <= 1:
+                pending += self._parts(value, matching[0] if matching else ANY, path, found)
+                continue
+            if visit not in tried:
+                tried[visit] = {}
+                tried[visit] = min((self._try(value, it, path, tried) for it in matching), key=len)
+            found.update(tried[visit])
+        return found
+
+    def _try(
+        self, value: Stored, of: Alternative, path: str, tried: dict[Hashable, Misfits]
+    ) -> Misfits:
+        found: Misfits = {}
+        return self._walk([*self._parts(value, of, path, found)], found, tried)
+
+    def _class_of(self, value: Any) -> tuple[str, str]:
+        """Return the name of a standard class and "", or "" and a tag."""
+        if not isinstance(value, Stored):
+            return "None" if value is None else type(value).__name__, ""
+        tag = self.tag_of(value.header)
+        return "" if tag else value.header.name, tag
+
+    def _allows(self, each: Alternative, value: Any, kind: str, tag: str) -> bool:
+        if isinstance(each, str | Variable):
+            return each in (ANY, kind) or isinstance(each, Variable)
+        if isinstance(each, Container):
+            if kind not in CONTAINERS[each.name]:
+                return False
+            return each.name != "tuple" or len(value.parts) == len(each.arguments)
+        if isinstance(each, Constant):
+            if isinstance(each.of, str):
+                return each.of == kind and each.value == repr(value)
+            return each.of.name == tag and _has_member(self._class(tag), value, each.value)
+        cls = self._class(each.name)
+        if isinstance(each, EnumValue):
+            return not tag and _has_value(cls, None if isinstance(value, Stored) else value)
+        is_dict = cls.kind is ClassKind.TYPED_DICT
+        return kind in CONTAINERS["dict"] if is_dict else each.name == tag
+
+    def _class(self, tag: str) -> Class:
+        return self.schema.classes.get(tag) or Class(ClassKind.OPAQUE)
+
+    def _is_promotion(self, of: Type, kind: str, tag: str) -> bool:
+        cls = self._class(tag)
+        names = {cls.scalar, *cls.bases, *_PROMOTIONS.get(kind or cls.scalar, ())}
+        return any((it.name if isinstance(it, Container | Reference) else it) in names for it in of)
+
+    def _parts(self, value: Stored, of: Alternative, path: str, found: Misfits) -> Iterator[Placed]:
+        """Yield the parts of a value, and add what its class lacks to `found`."""
+        kind, tag = self._class_of(value)
+        arguments = of.arguments if isinstance(of, Reference) else ()
+        if not tag:
+            if isinstance(of, Reference):
+                yield from self._keys(value, of, found)
+            elif kind in _STORED_CONTAINERS:
+                yield from self._items(value, of, path, found)
+        elif (cls := self.schema.classes.get(tag)) is None:
+            found[value] = Misfit(f"the class {self._label(tag)}")
+        elif cls.kind is ClassKind.RECORD:
+            yield from self._fields(value, tag, arguments, found)
+        elif cls.kind is not ClassKind.OPAQUE and not _has_member(cls, value):
+            found[value] = Misfit(self._label(tag, "".join(value.header.names)))
+
+    def _items(self, value: Stored, of: Alternative, path: str, found: Misfits) -> Iterator[Placed]:
+        kind, parts = value.header.name, value.parts
+        if kind in ("deque", "defaultdict"):
+            *parts, option = parts
+            if isinstance(option, Stored) and (lacking := self.lacking_factory(option.header)):
+                found[option] = Misfit(lacking)
+        places = [(_ANYTHING, path)]
+        if isinstance(of, Container):
+            places = [
+                (it, path + step) for it, step in zip(of.arguments, steps_of(of), strict=True)
+            ]
+        if kind in MAPPINGS:
+            places = [places[0]] * (len(parts) // 2) + [places[-1]] * (len(parts) // 2)
+        for at, (part, place) in enumerate(zip(parts, cycle(places))):
+            yield (value, at), part, *place
+
+    def lacking_factory(self, header: Header) -> str:
+        """Name the factory of a `defaultdict` if the schema lacks it, or return ""."""
+        if not header.name.startswith("."):
+            tag = self.tag_of(header)
+            is_known = tag in ("", "bool", "int", "float", "str", "bytes", *self.schema.classes)
+            return "" if is_known else f"the class {self._label(tag)}"
+        attribute = self.schema.attributes.get(header.name[1:])
+        has_it = attribute is not None and attribute.options and attribute.options.factory
+        return "" if has_it else f"the factory of {header.name[1:]}"
+
+    def _keys(self, value: Stored, of: Reference, found: Misfits) -> Iterator[Placed]:
+        """Do `_parts` for a `TypedDict`."""
+        fields, label = self._class(of.name).fields, self._label(of.name)
+        given = dict(value.items())
+        for name in fields.keys() - given.keys():
+            if not fields[name].is_optional:
+                found[value, name] = Misfit(f"{label} without {name}")
+        for at, (name, part) in enumerate(given.items()):
+            if (field := fields.get(name)) is None:
+                found[value, at] = Misfit(f"another key in {label}")
+            declared = _ANYTHING if field is None else _bound(field.type, of.arguments)
+            yield (value, len(given) + at), part, declared, f"{label}.{name}"
+
+    def _fields(
+        self, value: Stored, tag: str, arguments: tuple[Type, ...], found: Misfits
+    ) -> Iterator[Placed]:
+        cls, header = self.schema.classes[tag], value.header
+        for name in header.fields:
+            if name not in cls.fields:
+                found[value, "field", name] = Misfit(self._label(tag, name), field=(tag, name))
+        parts = dict(zip(header.names, value.parts, strict=False))
+        if parts.pop(FIELDS_SET, None) is not None:
+            for hidden in filter(None, (parts.pop(EXTRA, None), parts.pop(PRIVATE, None))):
+                parts = dict(hidden.items()) | parts
+        for name, part in parts.items():
+            field = cls.fields.get(name)
+            if field is not None and type(part).__name__ in field.type:
+                continue  # Most parts are such atoms.
+            path = self._label(tag, name)
+            if field is None and not cls.has_room and name not in header.fields:
+                found[value, "field", name] = Misfit(f"the attribute {path}")
+            declared = _ANYTHING if field is None else _bound(field.type, arguments)
+            yield (value, name), part, declared, path
+
+
+def _has_member(cls: Class, stored: Stored, only: str = "") -> bool:
+    if only:
+        cls = replace(cls, members={name: it for name, it in cls.members.items() if name == only})
+    if len(stored.parts) != 1 or len(stored.header.names) != 1:
+        return False
+    (value,) = stored.parts
+    return stored.header.names[0] in cls.members if value is None else _has_value(cls, value)
+
+
+def _has_value(cls: Class, value: Any) -> bool:
+    values = [each.value for each in cls.members.values()]
+    if cls.kind is ClassKind.FLAG and isinstance(value, int):
+        return not value & ~reduce(or_, (int(it) for it in values if it.isdigit()), 0)
+    return ("" if value is None else repr(value)) in values
+
+
+def _bound(of: Type, arguments: tuple[Type, ...]) -> Type:
+    """Return the type of a generic class's field with the type arguments in place."""
+    if not arguments:
+        return of
+    bound: list[Alternative] = []
+    for each in of:
+        if isinstance(each, Variable):
+            bound += arguments[each.position]
+        elif isinstance(each, Container | Reference):
+            inner = tuple(_bound(it, arguments) for it in each.arguments)
+            bound.append(replace(each, arguments=inner))
+        else:
+            bound.append(each)
+    return tuple(bound)

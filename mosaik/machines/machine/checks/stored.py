@@ -1,0 +1,55 @@
+"""Parses the tokens of a stored value without building it."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from mosaik.state_machine.values.classes import Header
+
+
+@dataclass(slots=True, eq=False)
+class Stored:
+    """A value that is no atom. Each part is an atom or a `Stored`, and may lead back to it."""
+
+    header: Header
+    parts: list[Any]
+
+    def items(self) -> Iterator[tuple[Any, Any]]:
+        """Yield the keys and values of a mapping."""
+        count = len(self.parts) // 2
+        return zip(self.parts[:count], self.parts[count:], strict=False)
+
+
+def parse(tokens: list[Any], header_of: Callable[[bytes], Header]) -> Any:
+    """Return the value of an unpacked cell; see `cells` and `stream` for the format."""
+    if tokens[-1] is not None:
+        return Stored(header_of(tokens[-1]), tokens[:-1])
+    headers: list[Header] = []
+    numbered: list[Stored] = []
+    root: list[Any] = []
+    stack = [(root, 1)]
+    for token in tokens[:-1]:
+        while len(stack[-1][0]) == stack[-1][1]:
+            stack.pop()
+        parts = stack[-1][0]
+        if token.__class__ is not list:
+            parts.append(token)
+        elif len(token) == 1:
+            parts.append(numbered[token[0]])
+        else:
+            count, name = token
+            if isinstance(name, bytes):
+                headers.append(header_of(name))
+            value = Stored(headers[name if isinstance(name, int) else -1], [])
+            if value.header.has_identity:
+                numbered.append(value)
+            parts.append(value)
+            stack.append((value.parts, count))
+    return root[0]
+
+
+def header_ids(tokens: list[Any]) -> list[bytes]:
+    """Return the ids of the headers that an unpacked cell names."""
+    if tokens[-1] is not None:
+        return tokens[-1:]
+    return [it[-1] for it in tokens if it.__class__ is list and it[-1].__class__ is bytes]

@@ -1,0 +1,258 @@
+"""The only step from the classes of a `Machine` to its `StateSchema`. It calls no factory and no default."""
+
+# This module inspects arbitrary classes, whose members no type checker knows.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
+from collections import Counter, abc, deque
+from collections.abc import Iterable, Iterator
+from enum import Enum, Flag
+from types import NoneType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    NotRequired,
+    Required,
+    TypeVar,
+    get_args,
+    get_origin,
+)
+
+from mosaik.encoding.annotations import bound_fields, is_union, unaliased
+from mosaik.encoding.records import (
+    FROZEN_DICTS,
+    NEVER,
+    UNVERSIONED,
+    RecordField,
+    is_model,
+    is_record,
+    private_fields_of,
+    retired_of,
+    since_of,
+    stored_member_name,
+)
+from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.text_classes import text_classes_of
+from mosaik.encoding.wire_type import allows_extra, validated_class
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.schema.model import (
+    ANY,
+    DICT_KINDS,
+    VARIADIC_TUPLE,
+    Alternative,
+    Attribute,
+    Class,
+    ClassKind,
+    Constant,
+    Container,
+    EnumValue,
+    Field,
+    Member,
+    Options,
+    Reference,
+    StateSchema,
+    Type,
+    Variable,
+    class_tag,
+    union_of,
+)
+from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.state_machine.values.classes import classes_within, decode_header, name_of
+from mosaik.state_machine.values.shapes import ATOMS, STANDARD
+
+_STANDARD: Final = frozenset((*ATOMS, *FROZEN_DICTS, *(each.cls for each in STANDARD.values())))
+
+
+def describe(state: DeclaredState, version: int, call_types: Iterable[Any] = ()) -> StateSchema:
+    """Describe the state without what is marked as added after a version."""
+    describer = _Describer(state, version)
+    names = [name for name, each in state.attributes.items() if since_of(each.of) <= version]
+    attributes = {name: describer.attribute(name) for name in names}
+    classes = describer.classes()
+    enums = {cls for of in call_types for _, _, cls in classes_within(of) if issubclass(cls, Enum)}
+    enums -= state.classes.declared.keys()
+    uses = Counter([*map(name_of, enums), *classes])
+    call_enums = {
+        class_tag(name_of(cls), "" if uses[name_of(cls)] == 1 else _home_of(cls)): describer.cls(
+            cls
+        )
+        for cls in enums
+    }
+    return StateSchema(attributes, classes, dict(sorted(call_enums.items())))
+
+
+def options_of(state: DeclaredState, container: Any) -> Options | None:
+    """Describe how a dict or deque behaves. Return None for any other value."""
+    kind = type(container).__name__
+    if type(container) is deque:
+        return Options(kind, container.maxlen)
+    if kind not in DICT_KINDS or not isinstance(container, dict):
+        return None
+    if (factory := getattr(container, "default_factory", None)) is None:
+        return Options(kind)
+    if isinstance(factory, type) and factory in state.tags:
+        return Options(kind, factory=Reference(state.tags[factory]))
+    return Options(kind, factory=decode_header(state.classes.factory_header(factory)).name)
+
+
+class _Describer:
+    def __init__(self, state: DeclaredState, version: int) -> None:
+        self._state = state
+        self._version = version
+        #: The classes that the types so far have named, with their tags.
+        self._tags: dict[Any, str] = {}
+        #: The class whose fields are being described.
+        self._owner: Any = None
+
+    def attribute(self, name: str) -> Attribute:
+        attribute, index = self._state.attributes[name], self._state.indexes.get(name)
+        label = attribute.where.rpartition(".")[2]
+        return Attribute(
+            union_of(map(_as_plain_dict, self._type(attribute.of))),
+            label="" if label == name else label,
+            retired=_retired(attribute.of),
+            index=None if index is None else index.definition,
+            options=options_of(self._state, attribute.default),
+        )
+
+    def classes(self) -> dict[str, Class]:
+        described: dict[Any, Class] = {}
+        while pending := [cls for cls in self._tags if cls not in described]:
+            described.update({cls: self.cls(cls) for cls in pending})
+        return {self._tags[cls]: described[cls] for cls in sorted(described, key=self._tag)}
+
+    def cls(self, cls: Any) -> Class:
+        kind, self._owner = _kind_of(cls), cls
+        has_fields = kind in (ClassKind.RECORD, ClassKind.TYPED_DICT)
+        fields = sorted(bound_fields(cls), key=lambda it: it.stored_name) if has_fields else []
+        tags = self._state.tags
+        return Class(
+            kind,
+            label="" if cls.__name__ == name_of(cls) else cls.__name__,
+            fields={it.stored_name: self._field(it) for it in fields if it.since <= self._version},
+            members=dict(sorted(self._members(cls))) if issubclass(cls, Enum) else {},
+            scalar=next((it.__name__ for it in cls.__mro__ if it in ATOMS or it is tuple), ""),
+            bases=sorted({tags[base] for base in cls.__mro__[1:] if base in tags}),
+            has_room=kind is ClassKind.RECORD and bool(cls.__dictoffset__),
+            has_extra=allows_extra(cls),
+            private=sorted(each.name for each in private_fields_of(cls)),
+        )
+
+    def _field(self, field: RecordField) -> Field:
+        # With postponed annotations, a `TypedDict` does not know which of its keys are marked.
+        mark = get_origin(field.annotation)
+        is_listed = field.name in getattr(self._owner, "__optional_keys__", ())
+        return Field(
+            self._type(field.annotation),
+            label="" if field.name == field.stored_name else field.name,
+            retired=_retired(field.annotation),
+            is_optional=mark is NotRequired or (is_listed and mark is not Required),
+        )
+
+    def _members(self, cls: Any) -> Iterator[tuple[str, Member]]:
+        since, renamed = getattr(cls, "__since__", {}), getattr(cls, "__stored_as__", {})
+        for name, member in cls.__members__.items():
+            if since.get(name, 1) <= self._version:
+                is_saved = member.value is not None and type(member.value) in ATOMS
+                value = repr(member.value) if is_saved else ""
+                yield renamed.get(name, name), Member(value, name if name in renamed else "")
+
+    def _tag(self, cls: Any) -> str:
+        if cls not in self._tags:
+            tag = self._state.tags.get(cls, name_of(cls))
+            taken = (*self._tags.values(), *self._state.tags.values())
+            if cls not in self._state.tags and tag in taken:  # a `TypedDict`, which no row names
+                tag = class_tag(tag, _home_of(cls))
+            self._tags[cls] = tag
+        return self._tags[cls]
+
+    def _type(self, of: Any, aliases: tuple[Any, ...] = ()) -> Type:
+        return union_of(self._alternatives(of, aliases))
+
+    def _alternatives(self, of: Any, aliases: tuple[Any, ...]) -> Iterator[Alternative]:
+        """`aliases` are those that enclose this part. One that contains itself ends in `Any`."""
+        origin, arguments = get_origin(of) or of, get_args(of)
+        if isinstance(of, TypeVar) and of in (variables := _variables_of(self._owner)):
+            yield Variable(variables.index(of))
+        elif (meaning := unaliased(of)) is not of:
+            yield from (ANY,) if origin in aliases else self._type(meaning, (*aliases, origin))
+        elif is_union(of):
+            yield from (each for member in arguments for each in self._type(member, aliases))
+        elif origin is Literal:
+            yield from (each for value in arguments for each in self._constant(value))
+        elif origin is Annotated or (arguments and not isinstance(origin, type)):  # also `Final`
+            yield from self._type(arguments[0], aliases)
+        elif of is None or of is NoneType:
+            yield "None"
+        elif not isinstance(origin, type):
+            yield ANY
+        elif origin is tuple and of is not tuple and ... not in arguments:
+            yield Container("tuple", tuple(self._type(each, aliases) for each in arguments))
+        else:
+            if is_model(origin) and (generic := origin.__pydantic_generic_metadata__)["origin"]:
+                origin, arguments = generic["origin"], generic["args"]
+            types = [self._type(each, aliases) for each in arguments]
+            for cls in text_classes_of(origin) or (validated_class(origin) or origin,):
+                yield from self._instances(cls, types)
+
+    def _instances(self, cls: Any, arguments: list[Type]) -> Iterator[Alternative]:
+        name = VARIADIC_TUPLE if cls is tuple else cls.__name__
+        if name in CONTAINERS and (cls in _STANDARD or cls.__module__ == abc.__name__):
+            yield Container(name, _padded(arguments, 2 if CONTAINERS[name] <= MAPPINGS else 1))
+        elif cls in _STANDARD:
+            yield name
+        elif cls in self._state.tags or _kind_of(cls) is ClassKind.TYPED_DICT:
+            yield Reference(self._tag(cls), _padded(arguments, len(_variables_of(cls))))
+            yield from self._enum_values(cls)
+        else:
+            yield ANY
+
+    def _constant(self, value: Any) -> Iterator[Alternative]:
+        if isinstance(value, Enum):
+            yield Constant(Reference(self._tag(type(value))), stored_member_name(value))
+            yield from self._enum_values(type(value))
+        else:
+            yield "None" if value is None else Constant(type(value).__name__, repr(value))
+
+    def _enum_values(self, cls: Any) -> Iterator[Alternative]:
+        # Such a model holds members too, because it converts neither defaults nor assignments.
+        owner = self._owner
+        if issubclass(cls, Enum) and is_model(owner) and owner.model_config.get("use_enum_values"):
+            yield EnumValue(self._tag(cls))
+
+
+def _kind_of(cls: Any) -> ClassKind:
+    if cls in CONVERTERS:
+        return ClassKind.OPAQUE
+    if issubclass(cls, Enum):
+        return ClassKind.FLAG if issubclass(cls, Flag) else ClassKind.ENUM
+    if not is_record(cls):
+        return ClassKind.OPAQUE
+    return ClassKind.TYPED_DICT if issubclass(cls, dict) else ClassKind.RECORD
+
+
+def _variables_of(cls: Any) -> tuple[Any, ...]:
+    if is_model(cls):
+        return tuple(cls.__pydantic_generic_metadata__["parameters"])
+    return getattr(cls, "__parameters__", ())
+
+
+def _padded(arguments: list[Type], count: int) -> tuple[Type, ...]:
+    return (*arguments, *[(ANY,)] * count)[:count]
+
+
+def _retired(annotation: Any) -> int | bool:
+    version = retired_of(annotation)
+    return {NEVER: False, UNVERSIONED: True}.get(version, version)
+
+
+def _as_plain_dict(each: Alternative) -> Alternative:
+    """The `Options` of an attribute say which kind of dict it is."""
+    if isinstance(each, Container) and each.name in DICT_KINDS:
+        return Container("dict", each.arguments)
+    return each
+
+
+def _home_of(cls: Any) -> str:
+    return f"{cls.__module__}.{cls.__qualname__}"

@@ -1,0 +1,83 @@
+"""`SchemaGuard`: keeps calls within what both this code and the schema in force allow; see `RowSchema`."""
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Final
+
+from mosaik.errors import AdditionNotInForce, CodecError
+from mosaik.machines.machine.checks.difference import Difference, Head
+from mosaik.machines.machine.checks.misfits import Misfit
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.rows.collection import Row
+from mosaik.machines.machine.rows.store import DEFINE, MOVE, PUT, Change
+from mosaik.machines.machine.views.access import Access
+from mosaik.schema.model import Field
+
+
+class SchemaGuard:
+    """Only code that differs from the schema in force has one, so other calls pay nothing."""
+
+    def __init__(self, state: DeclaredState, schema: RowSchema) -> None:
+        self._attributes: Final = state.attributes
+        self._schema: Final = schema
+        former = schema.history.former_tags
+        self._added: Final = Difference(schema.code, schema.stored, former)
+        self._removed: Final = Difference(schema.stored, schema.code, former)
+
+    def reader(self, name: str, head: Head, access: Access) -> Callable[[Row | None], None] | None:
+        """Return a check of an attribute's head or rows, unless this code allows all that they hold."""
+        if name not in self._attributes or not self._removed.concerns(name, access.rows):
+            return None
+        return partial(self._require_readable, name, head, access)
+
+    def _require_readable(self, name: str, head: Head, access: Access, row: Row | None) -> None:
+        if misfit := self._removed.find(name, head, row, access.header):
+            raise unreadable(self._attributes[name].where, misfit.text)
+
+    def require_storable(self, changes: Iterable[Change], access: Access) -> None:
+        """Raise an error if the changes store what the schema in force lacks."""
+        code = self._schema.code
+        for name, head, row in self._written(changes, access):
+            misfit, field = None, Field()
+            if name in self._schema.stored.attributes:
+                misfit = self._added.find(name, head, row, access.header)
+            elif name in self._attributes:
+                misfit, field = Misfit(self._attributes[name].where), code.attributes[name]
+            if misfit is None:
+                continue
+            if misfit.field is not None:
+                tag, part = misfit.field
+                field = code.classes[tag].fields[part]
+            if field.retired:
+                raise CodecError(
+                    f"{misfit.text} cannot be stored. It is retired, so leave it at its default"
+                )
+            raise AdditionNotInForce.of(f"it stores {misfit.text}")
+
+    def _written(
+        self, changes: Iterable[Change], access: Access
+    ) -> Iterator[tuple[str, Head, Row | None]]:
+        rows = access.rows
+        heads: dict[str, Head] = {}
+        for operation, name, *rest in changes:
+            if operation == DEFINE:
+                heads[name] = rest[0], rest[1]
+                yield name, heads[name], None
+            elif operation == PUT:
+                yield name, heads.get(name) or rows.heads[name], (rest[1], rest[2])
+            for new, old in name.items() if operation == MOVE else ():
+                heads[new] = head = rows.heads[old]
+                yield new, head, None
+                leaves = rows.collections[old].scan() if self._added.concerns(new, rows) else ()
+                for _, keys, values in leaves:
+                    access.check()
+                    yield from ((new, head, row) for row in zip(keys, values, strict=True))
+
+
+def unreadable(where: str, what: str) -> CodecError:
+    """Return the error for a stored value that is wider than this code's type."""
+    return CodecError(
+        f"{where} holds {what}, which this code does not allow. Declare that again, until a command or "
+        "migrate() has replaced such values"
+    )

@@ -1,0 +1,72 @@
+"""Remembers on which defaults the rows may depend, although their attribute or field is not in force.
+
+Theory of operation
+-------------------
+During a rollout, a command stores ``Order(currency="EUR")`` by leaving the new field out, if "EUR" is its
+recorded default. That default must then outlive a rollback. But a release that was rolled back before it ran
+such a command should leave nothing behind.
+
+So the effects of the first such command also define a row, the *mark* of that default. A mark may be set
+without need, which only keeps a default. It names no class, because the class may be renamed meanwhile.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from mosaik.encoding.records import NEVER
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.schema.model import ANY, Class, ClassKind, tag_of
+
+_PREFIX: Final = "@default "
+#: The mark of all arguments, which timers and tasks leave out in the same way.
+ARGUMENTS_MARK: Final = _PREFIX + "arguments"
+
+
+def attribute_mark(name: str) -> str:
+    """Return the name of the mark for an attribute's default."""
+    return f"{_PREFIX}attribute {name}"
+
+
+def field_mark(name: str) -> str:
+    """Return the name of the mark for the defaults of the fields with a stored name."""
+    return f"{_PREFIX}field {name}"
+
+
+def marks_in(rows: Rows) -> frozenset[str]:
+    """Return the marks that are set."""
+    return frozenset(name for name in rows.heads if name.startswith(_PREFIX))
+
+
+def marks_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
+    """Return the marks that a command sets if it uses an attribute."""
+    pending = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
+    marks: dict[str, set[str]] = {}
+    for name, attribute in schema.code.attributes.items():
+        found = schema.code.reachable([attribute.type] if pending else [])
+        tags = set(map(tag_of, found))
+        marks[name] = {
+            field_mark(each.field.stored_name)
+            for each in pending
+            if ANY in found or not tags.isdisjoint((each.tag, *schema.code.classes[each.tag].bases))
+        }
+        if name not in schema.stored.attributes and not attribute.retired:
+            marks[name].add(attribute_mark(name))
+    return {name: each for name, each in marks.items() if each}
+
+
+def set_marks(rows: Rows, marks: Iterable[str]) -> list[Change]:
+    """Return the changes that set those marks which the rows lack."""
+    return [(DEFINE, mark, VALUE, None) for mark in sorted({*marks} - rows.heads.keys())]
+
+
+def clear_marks(rows: Rows, schema: RowSchema, *, has_pending_arguments: bool) -> list[Change]:
+    """Return the changes that remove each mark whose default is in force, or gone, under a schema."""
+    defaults, stored = schema.defaults, schema.stored
+    needed = set(map(attribute_mark, defaults.attributes.keys() - stored.attributes.keys()))
+    for tag, fields in defaults.fields.items():
+        cls = stored.classes.get(tag, Class(ClassKind.RECORD))
+        needed.update(map(field_mark, fields.keys() - {*cls.fields, *cls.private}))
+    if has_pending_arguments:
+        needed.add(ARGUMENTS_MARK)
+    return [(DROP, mark) for mark in sorted(marks_in(rows) - needed)]

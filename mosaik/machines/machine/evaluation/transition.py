@@ -1,0 +1,253 @@
+"""`Transition`: makes the rows fit the next schema, or finds the row that does not.
+
+Theory of operation
+-------------------
+The leader runs it on a fork of the rows, after any `migrate`. Its changes and the next record take effect
+together, so a removal is never half done. It changes how values are stored, and never a value:
+
+1. A default that the next record does not carry over is written out wherever the rows leave it out.
+2. Retired attributes and fields are deleted.
+3. A dict or deque gets the options that its attribute now declares.
+
+If a stored value is wider than the next schema, it raises `RowDoesNotFit`, and nothing takes effect.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from copy import copy
+from typing import Any
+
+from mosaik.encoding.records import retired_of
+from mosaik.errors import CodecError
+from mosaik.machines.machine.cells import HEADERS, intern_headers
+from mosaik.machines.machine.checks.difference import Difference
+from mosaik.machines.machine.declarations.defaults import Defaults
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.machines.machine.evaluation.workspace import Workspace, emptied
+from mosaik.machines.machine.rows.collection import Cell, join_key, split_key
+from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, VALUE, Change, Rows
+from mosaik.machines.machine.views.access import Access
+from mosaik.schema.change import RowDoesNotFit
+from mosaik.state_machine.protocol.calls import preview
+from mosaik.state_machine.values.classes import Layout
+from mosaik.state_machine.values.shapes import UnsupportedValue
+
+
+class Transition:
+    """Starts at the schema `old` and its `defaults`. `add` applies changes to `rows`, and logs them."""
+
+    def __init__(
+        self,
+        state: DeclaredState,
+        old: RowSchema,
+        defaults: Defaults,
+        rows: Rows,
+        add: Callable[[list[Change]], None],
+        check: Callable[[], None],
+    ) -> None:
+        self._state = state
+        self._old = old
+        self._defaults = defaults
+        self._rows = rows
+        self._add = add
+        self._check = check
+        self._workspace = Workspace(state, old, defaults)
+
+    def finish(self, new: RowSchema, drops: int, *, checks_all: bool) -> None:
+        """Make all changes. With `checks_all`, even a value that `old` does not allow is an obstacle."""
+        old, former = self._old, new.history.former_tags
+        self._workspace = Workspace(self._state, new, self._defaults, drops)
+        for name in replaced_defaults(old, self._defaults) & new.stored.attributes.keys():
+            self._write_default(name)
+        self._convert_containers(new)
+        self._drop_attributes(drops)
+        # A value is rewritten through this code's classes, so it must fit those first.
+        readable = Difference(old.stored, new.code, former)
+        self._rewrite(self._stale_headers(drops, self._unrecorded_fields(new)), readable)
+        difference = Difference(None if checks_all else old.stored, new.stored, former)
+        for name in new.stored.attributes:
+            self._require_fit(name, difference)
+
+    def retire(self, workspace: Workspace, version: int) -> None:
+        """Delete what a version retires, before the migration to a later one. It wrote with `workspace`."""
+        self._workspace = workspace
+        self._drop_attributes(version)
+        self._rewrite(self._stale_headers(version, set()), None)
+
+    def _access(self) -> Access:
+        return Access(self._rows, self._workspace.codec, self._check, is_query=False)
+
+    def _write_default(self, name: str) -> None:
+        if name in self._rows.heads:
+            return
+        if name not in self._defaults.attributes:
+            raise self._misfit(name, None, "has its earlier default")
+        with closing(Transaction(self._workspace, self._access())) as transaction:
+            changes = transaction.default_rows(name)
+        self._add(changes)
+
+    def _drop_attributes(self, drops: int) -> None:
+        for name in sorted(name for name in self._rows.heads if not name.startswith("@")):
+            if (attribute := self._state.attributes.get(name)) is None:
+                raise RowDoesNotFit(describe_undeclared(name))
+            if retired_of(attribute.of) <= drops:
+                self._add([(DROP, name)])
+
+    def _convert_containers(self, new: RowSchema) -> None:
+        edited = edited_containers(self._old)
+        for name, attribute in new.stored.attributes.items():
+            options = attribute.options
+            if name in self._rows.heads and options and (name in edited or options.factory):
+                self._convert(name, new, is_edited=name in edited)
+
+    def _convert(self, name: str, new: RowSchema, *, is_edited: bool) -> None:
+        access, attribute = self._access(), self._state.attributes[name]
+        (kind, head), collection = self._rows.heads[name], self._rows.collections.get(name)
+        stored, converted = access.decode(head, attribute.where, False), emptied(attribute.default)
+        factory = getattr(stored, "default_factory", None)
+        # `migrate` may have moved the container here from an attribute that it retires.
+        owners = {each for each, it in self._state.factories.items() if it is factory}
+        is_orphan = bool(factory and owners) and owners.isdisjoint(new.stored.attributes)
+        family = deque if converted.__class__ is deque else dict
+        if not ((is_edited or is_orphan) and issubclass(stored.__class__, family)):
+            return
+        count = len(stored) if collection is None else collection.count
+        if (maxlen := getattr(converted, "maxlen", None)) is not None and count > maxlen:
+            raise self._misfit(name, None, f"has {count:,} items")
+        head = access.encode(_filled(converted, stored), attribute.where)
+        changes: list[Change] = [(DEFINE, name, kind, head)]  # A new head has no rows.
+        for columns in () if collection is None else collection.scan():
+            self._check()
+            changes += [(PUT, name, *row) for row in zip(*columns, strict=True)]
+        self._add(changes + intern_headers(self._rows, access.headers))
+
+    def _unrecorded_fields(self, new: RowSchema) -> set[tuple[Any, str]]:
+        """Return the fields in force for which the next record has no default."""
+        return {
+            each.key
+            for each in new.fields()
+            if each.is_in_force
+            and each.field.stored_name not in new.defaults.fields.get(each.tag, ())
+        }
+
+    def _stale_headers(self, drops: int, unrecorded: set[tuple[Any, str]]) -> list[bytes]:
+        """Return the id of each header that has a retired field, or lacks an `unrecorded` one."""
+        retired = {
+            (it.cls, it.field.name)
+            for it in self._old.with_marks(0, self._old.code).fields()
+            if it.field.retired <= drops
+        }
+        stale: list[bytes] = []
+        for name, layout in self._layouts():
+            cls = layout.shape.cls
+            lacking = {(cls, each.name) for each in layout.added}
+            has_retired = any(key[0] is cls for key in retired - lacking)
+            if layout.removed or has_retired or lacking & unrecorded:
+                stale.append(name)
+        return stale
+
+    def _layouts(self) -> Iterator[tuple[bytes, Layout]]:
+        collections = self._rows.collections
+        for names, _, headers in collections[HEADERS].scan() if HEADERS in collections else ():
+            for name, header in zip(names, headers, strict=True):
+                with suppress(UnsupportedValue):  # A header outlives the last value of its class.
+                    yield name, self._workspace.classes.layout(header)
+
+    def _rewrite(self, stale: list[bytes], readable: Difference | None) -> None:
+        for name in (
+            sorted(self._state.attributes.keys() & self._rows.heads.keys()) if stale else ()
+        ):
+            access = self._access()
+            changes = list(self._rewritten(name, stale, access))
+            if changes and readable is not None:
+                self._require_fit(name, readable)
+            self._add(changes + intern_headers(self._rows, access.headers))
+
+    def _rewritten(self, name: str, stale: list[bytes], access: Access) -> Iterator[Change]:
+        where, (kind, head) = self._state.attributes[name].where, self._rows.heads[name]
+
+        def is_stale(cell: Cell) -> bool:
+            return type(cell) is bytes and any(each in cell for each in stale)
+
+        def rewritten(cell: Cell, place: Any) -> Cell:
+            try:
+                return access.encode(access.decode(cell, where, shared=False), where)
+            except CodecError as error:
+                raise self._misfit(name, place, "holds a value") from error
+
+        if kind == VALUE:
+            yield from [(DEFINE, name, VALUE, rewritten(head, None))] if is_stale(head) else []
+            return
+        collection = self._rows.collections[name]
+        for columns in collection.scan():
+            self._check()
+            for place, key, cell in zip(*columns, strict=True):
+                new_key: Cell = key
+                if is_stale(key) and collection.is_indexed:
+                    identity, exact = split_key(key)
+                    new_key = join_key((identity, rewritten(exact, place)))
+                elif is_stale(key):
+                    new_key = rewritten(key, place)
+                if new_key is not key or is_stale(cell):
+                    yield PUT, name, place, new_key, rewritten(cell, place)
+
+    def _require_fit(self, name: str, difference: Difference) -> None:
+        if (found := difference.find_in_rows(name, self._rows, self._check)) is not None:
+            misfit, place = found
+            raise self._misfit(name, place, f"holds {misfit.text}")
+
+    def _misfit(self, name: str, place: Any, fault: str) -> RowDoesNotFit:
+        where = self._state.attributes[name].where
+        if place is not None:
+            where += f"[{self._describe_key(name, place)}]"
+        return RowDoesNotFit(
+            f"{where} {fault}, which this code does not allow. Change that with a command and run "
+            "`mosaik upgrade`, or deploy code that allows it or converts it in migrate()"
+        )
+
+    def _describe_key(self, name: str, place: Any) -> str:
+        collection = self._rows.collections[name]
+        key: Any = (collection.get(place) or (None,))[0]
+        if type(place) is int and not collection.is_indexed:
+            return str(place - collection.end(0))
+        exact = split_key(key)[1] if collection.is_indexed and type(key) is bytes else key
+        try:
+            return preview(self._access().decode(exact, name, False))
+        except CodecError:
+            return "..."
+
+
+def edited_containers(schema: RowSchema) -> set[str]:
+    """Name the attributes to which this code gives other `Options`."""
+    stored = schema.stored.attributes
+    return {
+        name
+        for name, each in schema.code.attributes.items()
+        if each.options and name in stored and each.options != stored[name].options
+    }
+
+
+def replaced_defaults(schema: RowSchema, defaults: Defaults) -> set[str]:
+    """Name the attributes whose recorded default the next record cannot carry over."""
+    edited = edited_containers(schema)
+    return {name for name in schema.defaults.attributes if name in edited or name in defaults.unfit}
+
+
+def describe_undeclared(name: str) -> str:
+    """Return the message for an attribute that has rows, and that this code lacks."""
+    return (
+        f"the attribute {name} has data, but is not declared. To delete the data, keep it for one release "
+        f"as `{name}: Annotated[TYPE, Retired()] = DEFAULT`. If this is older code, deploy the newer again"
+    )
+
+
+def _filled(empty: Any, items: Any) -> Any:
+    filled = copy(empty)
+    if filled.__class__ is deque:
+        filled.extend(items)
+    else:
+        filled.update(dict(items))
+    return filled

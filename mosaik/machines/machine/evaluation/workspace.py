@@ -1,0 +1,159 @@
+"""`Workspace`: what the transactions of one machine share while one schema is in force."""
+
+import logging
+from collections import Counter, OrderedDict, defaultdict, deque
+from typing import Any, Final
+
+from mosaik.machines.machine.cells import (
+    CellCodec,
+)
+from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
+from mosaik.machines.machine.evaluation.guard import SchemaGuard, unreadable
+from mosaik.machines.machine.evaluation.pending_defaults import marks_by_attribute
+from mosaik.machines.machine.indexes.recorded import undeclared_indexes
+from mosaik.machines.machine.rows.collection import Cell
+from mosaik.machines.machine.rows.store import (
+    DEFINE,
+    PUT,
+    Change,
+    Rows,
+)
+from mosaik.machines.machine.views.deques import DequeView
+from mosaik.machines.machine.views.mappings import (
+    CounterView,
+    DefaultDictView,
+    DictView,
+    OrderedDictView,
+    TableView,
+)
+from mosaik.machines.machine.views.sets import SetView
+from mosaik.machines.machine.views.view import ContainerView
+from mosaik.state_machine.values.sets import StableSet
+from mosaik.state_machine.values.table import Table
+
+VIEWS: Final[dict[Any, type[ContainerView]]] = {
+    dict: DictView,
+    OrderedDict: OrderedDictView,
+    defaultdict: DefaultDictView,
+    Counter: CounterView,
+    Table: TableView,
+    set: SetView,
+    StableSet: SetView,
+    deque: DequeView,
+}
+#: A default with more elements gets its rows in advance, because a command may lack the time.
+_LARGE_DEFAULT: Final = 100
+LARGE_ROW: Final = 16 << 10
+
+log = logging.getLogger("mosaik.groups")
+
+
+class Workspace:
+    """Reads and writes the rows of `schema`, without the fields that the version `drops` has retired.
+
+    Attributes:
+        indexes: Those to maintain. The code cannot read the `redefined` ones.
+        kept: The attributes that keep their rows even if they have their default.
+        read_guard: Set with `checks_reads`, if the code differs from the schema. So is `write_guard`.
+        marks: The result of `marks_by_attribute`.
+    """
+
+    def __init__(
+        self,
+        state: DeclaredState,
+        schema: RowSchema | None = None,
+        defaults: Defaults = OF_CODE,
+        drops: int = 1,
+        *,
+        checks_reads: bool = False,
+        checks_writes: bool = False,
+    ) -> None:
+        defaults = defaults.without_unfit() if checks_reads else defaults
+        self.redefined: Final = undeclared_indexes(schema) if schema else {}
+        self.indexes: Final = state.indexes | self.redefined
+        tables = {name: Attribute(it.where, Table, {}) for name, it in self.redefined.items()}
+        self.attributes: Final = tables | state.attributes_with(defaults)
+        self.classes: Final = state.classes_for(schema, defaults, drops)
+        self.codec: Final = CellCodec(self.classes)
+        self._unreadable: Final = defaults.unfit - defaults.attributes.keys()
+        guard = SchemaGuard(state, schema) if schema and schema.stored != schema.code else None
+        self.read_guard: Final = guard if checks_reads else None
+        self.write_guard: Final = guard if checks_writes else None
+        self.marks: Final = marks_by_attribute(schema) if schema and self.write_guard else {}
+        self.kept = {name for name, each in self.attributes.items() if is_large(each.default)}
+        if schema is not None:
+            self.kept |= state.attributes.keys() - defaults.attributes.keys()
+            self.kept &= schema.stored.attributes.keys()
+        #: The function that each attribute's rows name, and its own, where it no longer shares one.
+        self.unshared: Final = _unshared_factories(state, schema) if schema else {}
+        #: The empty container for the cell of each head.
+        self.empties: Final[dict[Cell, Any]] = {}
+        self.default_cells: Final = {
+            name: self.codec.encode(each.default, each.where, lambda: None)[0]
+            for name, each in self.attributes.items()
+            if name not in self.kept
+        }
+        self._reported: Final[set[str]] = set()
+
+    def initial(self, name: str) -> Any:
+        """Return the value of an attribute that has no rows."""
+        attribute = self.attributes[name]
+        if name in self._unreadable:
+            raise unreadable(attribute.where, "its earlier default")
+        return attribute.initial()
+
+    def with_own_factory(self, name: str, container: Any) -> Any:
+        """Return a container that was just decoded, with the factory that its attribute declares."""
+        named, own = self.unshared[name]
+        if container.__class__ is defaultdict and container.default_factory is named:
+            container.default_factory = own
+        return container
+
+    def report_large_rows(self, rows: Rows, changes: list[Change]) -> None:
+        """Warn, once per attribute, if one of these changes will replace a large row with another."""
+        for change in changes:
+            name, cell = change[1], change[-1]
+            if type(cell) is not bytes or len(cell) <= LARGE_ROW or name in self._reported:
+                continue
+            old: Any = rows.heads.get(name) if change[0] == DEFINE else None
+            if change[0] == PUT and name in rows.collections and rows.collections[name].count:
+                collection = rows.collections[name]
+                is_comparable = isinstance(change[2], collection.end(0).__class__)
+                old = collection.get(change[2]) if is_comparable else None
+            if old is not None and name in self.attributes:
+                self._reported.add(name)
+                log.warning(
+                    "%s%s is one row of %d KiB, which each change writes to the log again. Keep "
+                    "what grows in an attribute that has a row per element: a deque, a Table, or "
+                    "a dict or set whose keys are text, numbers or tuples of them",
+                    self.attributes[name].where,
+                    "[value]" if change[0] == PUT else "",
+                    len(cell) >> 10,
+                )
+
+
+def _unshared_factories(state: DeclaredState, schema: RowSchema) -> dict[str, tuple[Any, Any]]:
+    functions = {f".{name}": each for name, each in state.factories.items()}
+    return {
+        name: (functions[named], own)
+        for name, each in schema.stored.attributes.items()
+        if each.options and (named := str(each.options.factory)) in functions
+        if (own := state.factories.get(name)) is not functions[named]
+    }
+
+
+def is_large(default: Any) -> bool:
+    """Return True for a default that gets its rows in advance."""
+    return default.__class__ in VIEWS and len(default) > _LARGE_DEFAULT
+
+
+def emptied(container: Any) -> Any:
+    """Return a container of the same kind without elements."""
+    cls = container.__class__
+    if cls is deque:
+        return deque[Any]((), container.maxlen)
+    if cls is defaultdict:
+        return defaultdict[Any, Any](container.default_factory)
+    return set[Any]() if cls is StableSet else cls()

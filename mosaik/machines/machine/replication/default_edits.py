@@ -1,0 +1,87 @@
+"""What the comparison of schemas cannot know, because it needs the defaults in this code."""
+
+import reprlib
+from collections.abc import Iterator
+from typing import Any
+
+from mosaik.encoding.records import RecordField, fields_of
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.evaluation.recorded_defaults import encode_value, read_defaults
+from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
+from mosaik.machines.machine.evaluation.transition import replaced_defaults
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema import flat
+from mosaik.schema.change import SchemaChange, Verdict, needs_mark
+from mosaik.state_machine.values.stream import Writer, pack
+
+
+def default_flaw(state: DeclaredState, schema: RowSchema, tag: str, name: str) -> str:
+    """Say why the default of a new field cannot stand for the stored values, or return ""."""
+    each = next(it for it in schema.fields() if (it.tag, it.field.stored_name) == (tag, name))
+    if not each.field.has_default:
+        return "it has no default"
+    if not _is_fixed(each.field):
+        return "its default varies"
+    is_private = all(it.name != each.field.name for it in fields_of(each.cls))
+    is_saved = is_private or _encode(state, each.field.fixed_default())
+    return "" if is_saved else "its default cannot be saved"
+
+
+def edited_defaults(state: DeclaredState, schema: RowSchema) -> Iterator[SchemaChange]:
+    """Yield each default of this code that differs from the recorded one, which stays."""
+    defaults = read_defaults(state, schema)
+    for name in sorted(defaults.attributes.keys() - replaced_defaults(schema, defaults)):
+        attribute = state.attributes[name]
+        yield from _edit(
+            state, attribute.where, defaults.attributes[name], attribute.default, "groups"
+        )
+    for each in schema.fields():
+        if each.key in defaults.fields and _is_fixed(each.field):
+            name, own = f"{each.cls.__name__}.{each.field.name}", each.field.fixed_default()
+            yield from _edit(state, name, defaults.fields[each.key], own, "values")
+
+
+def edited_fingerprints(
+    state: DeclaredState, schema: RowSchema, record: MachineRecord
+) -> Iterator[SchemaChange]:
+    """Refuse the edit of a default of which a flat record has only the fingerprint."""
+    fields = {(it.tag, it.field.stored_name): it.field for it in schema.fields()}
+    for tag, name, recorded in flat.fingerprints(record):
+        if (field := fields.get((tag, name))) is None or name in schema.defaults.fields.get(
+            tag, ()
+        ):
+            continue
+        writer = Writer(state.classes_for(None, drops=record.version, omits_since=True))
+        try:
+            own = flat.fingerprint_of(writer.tokens(field.fixed_default()), pack)
+        except UNSAVABLE:
+            own = ""
+        if own != recorded:
+            yield needs_mark(
+                f"the default of {schema.code.label(tag, name)} was changed",
+                "It was too large for mosaik 0.11 to record. Restore it until every member has upgraded",
+            )
+
+
+def _edit(
+    state: DeclaredState, name: str, old: Any, new: Any, scope: str
+) -> Iterator[SchemaChange]:
+    if _encode(state, old) != _encode(state, new):
+        edit = f"{reprlib.repr(old)} -> {reprlib.repr(new)}"
+        yield SchemaChange(Verdict.FREE, f"default of {name}: {edit} (new {scope} only)")
+
+
+def _encode(state: DeclaredState, value: Any) -> bytes:
+    try:
+        return encode_value(state.classes_for(None), value)
+    except UNSAVABLE:
+        return b""
+
+
+def _is_fixed(field: RecordField) -> bool:
+    try:
+        field.fixed_default()
+    except TypeError:
+        return False
+    return True

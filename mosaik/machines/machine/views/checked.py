@@ -1,0 +1,51 @@
+"""`CheckedElements`: the rows of a container whose type is narrower in this code than in the log."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from mosaik.machines.machine.rows.collection import Cell, Collection, Columns, Row
+from mosaik.machines.machine.views.access import UNSAVED
+from mosaik.machines.machine.views.elements import KEYS, VALUES, Elements
+
+
+class CheckedElements(Elements):
+    """Passes each key and value to `require_fit` before the application gets it.
+
+    `require_fit` takes a row in which the cell that is not being read is `UNSAVED`. So a command can still
+    replace or delete a row that does not fit.
+    """
+
+    __slots__ = ("require_fit",)
+
+    require_fit: Callable[[Row], None]
+
+    def key(self, cell: Cell) -> Any:
+        self.require_fit((cell, UNSAVED))
+        return super().key(cell)
+
+    def value(self, place: Any, cell: Cell) -> Any:
+        if place not in self._objects:
+            self.require_fit((UNSAVED, cell))
+        return super().value(place, cell)
+
+    def _with_rows(self, rows: Collection) -> Elements:
+        copy = CheckedElements(self.access, self.where, self.empty, rows, None)
+        copy.require_fit = self.require_fit
+        return copy
+
+    def _read(
+        self, what: int, leaves: Iterator[Columns], on_resize: str, resizes: int
+    ) -> Iterator[Iterator[Any]]:
+        """Read row by row, because the shortcuts for whole leaves would skip the check."""
+        for places, cells, stored in leaves:
+            self.access.check()
+            keys, values = map(self.key, cells), map(self.value, places, stored)
+            yield (
+                keys
+                if what == KEYS
+                else values
+                if what == VALUES
+                else zip(keys, values, strict=False)
+            )
+            if self.resizes != resizes:
+                raise RuntimeError(on_resize)

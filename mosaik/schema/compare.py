@@ -1,0 +1,315 @@
+"""Lists the differences between two descriptions of a machine's state. `verdicts` judges them.
+
+Theory of operation
+-------------------
+Attributes, fields and members are paired by their stored names, and classes by their tags or by `renames`.
+Whatever has no partner was added or removed.
+
+Where one release both removes and adds, the new thing may be the old one under another name, or something
+else. The description cannot tell, so that is a kind of change of its own, which is refused.
+
+Each comparison names the properties that it covers. A difference in any other is `Kind.UNKNOWN`, so a
+property that the model gains is refused until it has a rule.
+"""
+
+from collections.abc import Iterator, Mapping
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from msgspec.structs import asdict
+
+from mosaik.schema.history import History
+from mosaik.schema.model import (
+    Attribute,
+    Class,
+    ClassKind,
+    Container,
+    EnumValue,
+    Field,
+    Member,
+    Node,
+    StateSchema,
+    Type,
+    spell,
+    tag_of,
+    unions_within,
+)
+from mosaik.schema.renames import find_renames, renamed_history, renamed_schema
+from mosaik.schema.subtyping import matching_places, uncovered
+
+_KEYED: Final = ("dict", "Table", "Mapping", "MutableMapping", "set", "Set", "MutableSet")
+
+
+class Kind(Enum):
+    """The kinds of changes. `verdicts` has the words for each."""
+
+    ADDED = auto()
+    FIELD_ADDED = auto()
+    EXTRA_DECLARED = auto()
+    REQUIRED_KEY_ADDED = auto()
+    RENAMED = auto()
+    CLASS_RENAMED = auto()
+    RETIRED = auto()
+    RETIRED_TOO_EARLY = auto()
+    REMOVED = auto()
+    ATTRIBUTE_REMOVED = auto()
+    UNMARKED = auto()
+    KEY_REPLACED = auto()
+    WIDENED = auto()
+    NARROWED = auto()
+    RETYPED = auto()
+    CLASS_REPLACED = auto()
+    ENUM_VALUES = auto()
+    KIND_CHANGED = auto()
+    KEY_ORDER = auto()
+    ROOM_ADDED = auto()
+    ROOM_REMOVED = auto()
+    MEMBER_REPLACED = auto()
+    VALUE_CHANGED = auto()
+    VALUE_RESERVED = auto()
+    TAG_RESERVED = auto()
+    OPTIONS_CHANGED = auto()
+    INDEX_REMOVED = auto()
+    INDEX_CHANGED = auto()
+    INDEX_MISUSED = auto()
+    UNKNOWN = auto()
+
+
+class Change(NamedTuple):
+    """One difference.
+
+    Attributes:
+        subject: What has changed, in the words of the code, such as "field Order.note".
+        field: For `Kind.FIELD_ADDED`, the tag of the class and the stored name.
+    """
+
+    kind: Kind
+    subject: str
+    old: str = ""
+    new: str = ""
+    field: tuple[str, str] = ("", "")
+
+
+def compare(
+    machine: str, old: StateSchema, new: StateSchema, history: History, version: int
+) -> list[Change]:
+    """Return the changes from `old`, which is in force in `version`, to the code that `new` describes."""
+    renames = find_renames(old, new, history)
+    changes = [Change(Kind.CLASS_RENAMED, f"class {it[0]}", *it) for it in renames.items()]
+    old, history = renamed_schema(old, renames), renamed_history(history, renames)
+    return [*changes, *_Comparison(machine, old, new, history, version).changes()]
+
+
+class _Comparison:
+    def __init__(
+        self, machine: str, old: StateSchema, new: StateSchema, history: History, version: int
+    ) -> None:
+        self._prefix = f"{machine}." if machine else ""
+        self._old = old
+        self._new = new
+        self._live = new.without_retired()
+        self._history = history
+        self._version = version
+
+    def changes(self) -> Iterator[Change]:
+        old, new = self._old, self._new
+        yield from _unknown("the state", old, new, "attributes", "classes", "call_enums")
+        yield from self._attributes()
+        before, after = old.all_classes, new.all_classes
+        for tag in sorted(before.keys() | after.keys()):
+            if tag in old.classes and tag in new.classes:
+                yield from self._class(tag, before[tag], after[tag])
+            elif tag in old.classes:
+                yield Change(Kind.REMOVED, f"class {old.label(tag)}")
+            elif tag in self._live.classes:
+                yield self._added_class(tag, after[tag])
+            if tag in after and after[tag].kind in (ClassKind.ENUM, ClassKind.FLAG):
+                members = before[tag].members if tag in before else {}
+                yield from self._members(tag, members, after[tag].members)
+
+    def _name(self, name: str, attribute: Attribute) -> str:
+        noun = "attribute" if attribute.index is None else "index"
+        return f"{noun} {self._prefix}{attribute.label or name}"
+
+    def _attributes(self) -> Iterator[Change]:
+        old, new = self._old.attributes, self._new.attributes
+        added = sorted(self._live.attributes.keys() - old.keys())
+        may_be_renamed = any(new[name].index is None for name in added)
+        for name, before in old.items():
+            if name in new:
+                yield from self._attribute(name, before, new[name])
+            elif before.index is not None:
+                yield Change(Kind.INDEX_REMOVED, self._name(name, before))
+            else:
+                kind = Kind.UNMARKED if may_be_renamed else Kind.ATTRIBUTE_REMOVED
+                yield Change(kind, self._name(name, before), name, _retiring_line(name, before))
+        yield from (Change(Kind.ADDED, self._name(name, new[name])) for name in added)
+
+    def _attribute(self, name: str, old: Attribute, new: Attribute) -> Iterator[Change]:
+        subject = self._name(name, old)
+        yield from _unknown(subject, old, new, "type", "label", "retired", "index", "options")
+        yield from self._marks(subject, name, old, new)
+        if old.index != new.index:
+            kind = Kind.INDEX_MISUSED
+            if old.index is not None and new.index is not None:
+                kind = Kind.NARROWED if new.index.is_unique else Kind.INDEX_CHANGED
+            plain = "a plain attribute"
+            yield Change(kind, subject, str(old.index or plain), str(new.index or plain))
+        elif old.index is None:  # The types of an index follow from those of its source.
+            yield from self._type(self._prefix + (new.label or name), old.type, new.type)
+        if new.options is not None and old.options != new.options:
+            before, after = old.options.maxlen if old.options else None, new.options.maxlen
+            may_drop = after is not None and (before is None or after < before)
+            kind = Kind.NARROWED if may_drop else Kind.OPTIONS_CHANGED
+            yield Change(kind, subject, str(old.options or "its default"), str(new.options))
+
+    def _marks(self, subject: str, name: str, old: Field, new: Field) -> Iterator[Change]:
+        if old.label != new.label:
+            yield Change(Kind.RENAMED, subject, new=new.label or name)
+        if new.retired:
+            is_early = new.retired_by <= self._version
+            yield Change(Kind.RETIRED_TOO_EARLY if is_early else Kind.RETIRED, subject)
+
+    def _type(self, path: str, old: Type, new: Type) -> Iterator[Change]:
+        for place, before, after in matching_places(old, new, path) if old != new else ():
+            subject = f"the type of {place}"
+            lost = uncovered(before, after)
+            # `Any` cannot have held a class that was not declared.
+            gained = [it for it in after if uncovered((it,), before) or self._is_new(tag_of(it))]
+            if self._changes_enum_values(before, after):
+                yield Change(Kind.ENUM_VALUES, subject)
+            elif lost and gained:
+                gone = sorted(set(map(tag_of, lost)) - {"", *self._new.classes})
+                if gone and any(self._is_new(tag_of(each)) for each in gained):
+                    yield Change(Kind.CLASS_REPLACED, subject, gone[0], spell(gained))
+                else:
+                    yield Change(Kind.RETYPED, subject, spell(lost), spell(gained))
+            elif lost:
+                yield Change(Kind.REMOVED, f"{spell(lost)} in {subject}")
+            elif gained:
+                yield Change(Kind.WIDENED, subject, new=spell(gained))
+
+    def _is_new(self, tag: str) -> bool:
+        cls = self._new.classes.get(tag)
+        is_named_in_rows = cls is not None and cls.kind is not ClassKind.TYPED_DICT
+        return is_named_in_rows and tag not in self._old.classes
+
+    def _changes_enum_values(self, old: Type, new: Type) -> bool:
+        """Return True if code would get a value for a member, or a member that does not equal its value."""
+        for tag in set(map(tag_of, old)) & set(map(tag_of, new)) & self._new.classes.keys():
+            had_values, has_values = EnumValue(tag) in old, EnumValue(tag) in new
+            if had_values != has_values and (had_values or not self._new.classes[tag].scalar):
+                return True
+        return False
+
+    def _added_class(self, tag: str, cls: Class) -> Change:
+        history, subject = self._history, f"class {self._new.label(tag)}"
+        is_another = not cls.fields.keys() >= set(history.removed_classes.get(tag, ()))
+        is_reserved = is_another or tag in history.former_tags
+        return Change(Kind.TAG_RESERVED if is_reserved else Kind.ADDED, subject, tag)
+
+    def _class(self, tag: str, old: Class, new: Class) -> Iterator[Change]:
+        subject = f"class {self._old.label(tag)}"
+        if old.kind is not new.kind:
+            yield Change(Kind.KIND_CHANGED, subject, old.kind, new.kind)
+            return
+        covered = "label", "fields", "members", "scalar", "bases", "has_room", "private"
+        # A model that stops taking extra fields keeps the stored ones.
+        yield from _unknown(subject, old, new, *covered, "has_extra")
+        if old.label != new.label:
+            yield Change(Kind.RENAMED, subject, new=self._new.label(tag))
+        if old.members and old.scalar != new.scalar and tag in key_classes(self._old):
+            yield Change(Kind.KEY_ORDER, subject, old.scalar or "Enum", new.scalar or "Enum")
+        else:
+            for base in sorted({old.scalar, *old.bases} - {"", new.scalar, *new.bases}):
+                yield Change(Kind.REMOVED, f"the base {base} of {subject}")
+        if old.has_room != new.has_room:
+            yield Change(Kind.ROOM_ADDED if new.has_room else Kind.ROOM_REMOVED, subject)
+        for name in sorted(set(new.private) - {*old.private, *old.fields}):
+            private = f"private attribute {self._new.label(tag, name)}"
+            yield Change(Kind.FIELD_ADDED, private, new=name, field=(tag, name))
+        yield from self._fields(tag, old, new)
+
+    def _fields(self, tag: str, old: Class, new: Class) -> Iterator[Change]:
+        is_dict = new.kind is ClassKind.TYPED_DICT
+        added = [name for name, it in new.fields.items() if not (name in old.fields or it.retired)]
+        for name, before in old.fields.items():
+            subject = f"field {self._old.label(tag, name)}"
+            if (after := new.fields.get(name)) is not None:
+                yield from self._field(subject, name, before, after)
+                yield from self._type(self._new.label(tag, name), before.type, after.type)
+            elif is_dict:
+                yield Change(Kind.KEY_REPLACED if added else Kind.REMOVED, subject, name)
+            else:
+                yield Change(Kind.UNMARKED, subject, name, _retiring_line(name, before))
+        for name in added:
+            subject, after = f"field {self._new.label(tag, name)}", new.fields[name]
+            if is_dict:
+                kind = Kind.ADDED if after.is_optional else Kind.REQUIRED_KEY_ADDED
+                yield Change(kind, subject, new=name)
+                continue
+            yield Change(Kind.FIELD_ADDED, subject, new=after.label or name, field=(tag, name))
+            if old.has_extra:
+                yield Change(Kind.EXTRA_DECLARED, subject, new=spell(after.type))
+
+    def _field(self, subject: str, name: str, old: Field, new: Field) -> Iterator[Change]:
+        yield from _unknown(subject, old, new, "type", "label", "retired", "is_optional")
+        yield from self._marks(subject, name, old, new)
+        if old.is_optional and not new.is_optional:
+            yield Change(Kind.NARROWED, subject, "optional", "required")
+        elif new.is_optional and not old.is_optional:
+            yield Change(Kind.WIDENED, subject, new="NotRequired")
+
+    def _members(
+        self, tag: str, old: Mapping[str, Member], new: Mapping[str, Member]
+    ) -> Iterator[Change]:
+        reserved = self._history.removed_members.get(tag, {})
+        known = reserved | {name: each.value for name, each in old.items()}
+        for name in sorted(known.keys() & new.keys()):
+            subject = f"member {self._old.label(tag, name)}"
+            if known[name] != new[name].value:
+                values = (each or "an object" for each in (known[name], new[name].value))
+                yield Change(Kind.VALUE_CHANGED, subject, *values)
+            elif name in old and old[name].label != new[name].label:
+                yield Change(Kind.RENAMED, subject, new=new[name].label or name)
+        # An alias of a member that stays may come and go.
+        kept = {new[name].value for name in old.keys() & new.keys()} - {""}
+        removed = [name for name in old if name not in new and old[name].value not in kept]
+        added = [name for name in new if name not in old and new[name].value not in kept]
+        is_stored = tag in self._old.classes and tag in self._new.classes
+        for name in removed:
+            subject = f"member {self._old.label(tag, name)}"
+            alike = [each for each in added if new[each].value == old[name].value]
+            if alike or (added and is_stored):
+                yield Change(Kind.MEMBER_REPLACED, subject, name, (alike or added)[0])
+            elif is_stored:
+                yield Change(Kind.REMOVED, subject)
+        holders = {value: name for name, value in reserved.items() if value}
+        for name in added:
+            subject = f"member {self._new.label(tag, name)}"
+            if name not in reserved and new[name].value in holders:
+                yield Change(Kind.VALUE_RESERVED, subject, holders[new[name].value], name)
+            elif is_stored:
+                yield Change(Kind.ADDED, subject)
+
+
+def key_classes(schema: StateSchema) -> set[str]:
+    """Return the tags of the classes in the keys of attributes. Their values decide where the rows are."""
+    keys = [
+        each.arguments[0]
+        for attribute in schema.attributes.values()
+        for each in attribute.type
+        if isinstance(each, Container) and each.name in _KEYED
+    ]
+    return {tag_of(each) for key in keys for union in unions_within(key) for each in union} - {""}
+
+
+def _retiring_line(name: str, field: Field) -> str:
+    return f"{name}: Annotated[{spell(field.type)}, Retired()] = DEFAULT"
+
+
+def _unknown(subject: str, old: Node, new: Node, *covered: str) -> Iterator[Change]:
+    before, after = asdict(old), asdict(new)
+    for name in sorted(before.keys() - covered):
+        if before[name] != after[name]:
+            yield Change(Kind.UNKNOWN, f"{name} of {subject}", str(before[name]), str(after[name]))

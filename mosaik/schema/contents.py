@@ -1,0 +1,32 @@
+"""`Recorded`: all that a record of the log says about the state of a `Machine`."""
+
+from mosaik.schema.history import History
+from mosaik.schema.model import Node, StateSchema
+
+
+class EncodedDefaults(Node, frozen=True):
+    """The values of what rows and calls leave out.
+
+    Attributes:
+        attributes: The effects that would store each, which a reader without the code can show.
+        fields: An array of tokens for each, by the tag of its class and its name.
+        arguments: As a call would have each, by its path in the schema of the calls.
+    """
+
+    attributes: dict[str, bytes] = {}
+    fields: dict[str, dict[str, bytes]] = {}
+    arguments: dict[str, bytes] = {}
+
+
+class Recorded(Node, frozen=True):
+    """The schema on which the members have agreed, and what the group has added to it.
+
+    Attributes:
+        schema: None if code of a later version wrote the record, because that need not mark what it adds.
+        revision: How often the schema or the calls have changed.
+    """
+
+    schema: StateSchema | None = None
+    defaults: EncodedDefaults = EncodedDefaults()
+    history: History = History()
+    revision: int = 0

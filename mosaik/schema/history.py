@@ -1,0 +1,37 @@
+"""`History`: the names and values that earlier releases of a machine have used, and that stay reserved.
+
+Rows keep the former tag of a renamed class. Clients, events and cached results may hold what was removed. So
+no later code may give those another meaning.
+"""
+
+from __future__ import annotations
+
+from mosaik.schema.model import ClassKind, Node, StateSchema
+
+
+class History(Node, frozen=True):
+    """Only a group has this. A schema file knows one release.
+
+    Attributes:
+        former_tags: The present tag of a class, by each that it had before.
+        removed_classes: The fields that each had.
+        removed_members: Their values, by the tag of the enum and their name.
+    """
+
+    former_tags: dict[str, str] = {}
+    removed_classes: dict[str, list[str]] = {}
+    removed_members: dict[str, dict[str, str]] = {}
+
+    def after(self, old: StateSchema, new: StateSchema) -> History:
+        """Return the history once one schema has replaced another. Both have the same tags."""
+        classes, members = dict(self.removed_classes), dict(self.removed_members)
+        for tag, cls in old.all_classes.items():
+            if cls.kind is ClassKind.RECORD:
+                classes[tag] = sorted(cls.fields)
+            values = {name: each.value for name, each in cls.members.items()}
+            members[tag] = members.get(tag, {}) | values
+        for tag, cls in new.all_classes.items():
+            classes.pop(tag, None)
+            known = members.get(tag, {})
+            members[tag] = {name: known[name] for name in known if name not in cls.members}
+        return History(self.former_tags, classes, {tag: it for tag, it in members.items() if it})

@@ -1,0 +1,149 @@
+"""The verdict and the words for each kind of change to the state. `calls.compare` has those for calls."""
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from mosaik.schema.change import SchemaChange, Verdict
+from mosaik.schema.compare import Change, Kind
+
+
+class _Rule(NamedTuple):
+    """The texts are formatted with a `Change`, the `version` in force and the `next` one."""
+
+    verdict: Verdict
+    text: str
+    advice: str = ""
+    ends_rollback: bool = False
+
+
+_CHANGED: Final = "{subject} was changed from {old} to {new}"
+_CONVERT: Final = "convert the values in migrate(), with version={next} on the machine"
+_NEW_CLASS: Final = (
+    f"Restore it. Or add a class with another name, declare a union of both, and {_CONVERT}"
+)
+_OLDER_CODE: Final = "If this is older code or another branch, deploy code that has it"
+
+_RULES: Final = {
+    Kind.RENAMED: _Rule(Verdict.FREE, "{subject} was renamed to {new}"),
+    Kind.CLASS_RENAMED: _Rule(
+        Verdict.FREE,
+        "{subject} was renamed to {new}",
+        "Clients with the other name read it as Unknown. To avoid that, set __tag__ = {old!r}",
+    ),
+    Kind.RETIRED: _Rule(Verdict.FREE, "{subject} is retired", "Its values will be deleted"),
+    Kind.INDEX_REMOVED: _Rule(Verdict.FREE, "{subject} was removed"),
+    Kind.ADDED: _Rule(Verdict.ADDITION, "{subject}", ends_rollback=True),
+    Kind.FIELD_ADDED: _Rule(Verdict.ADDITION, "{subject}", ends_rollback=True),
+    Kind.WIDENED: _Rule(Verdict.ADDITION, "{new} in {subject}", ends_rollback=True),
+    Kind.ROOM_ADDED: _Rule(Verdict.ADDITION, "room for other attributes in {subject}"),
+    Kind.OPTIONS_CHANGED: _Rule(Verdict.ADDITION, _CHANGED),
+    Kind.INDEX_CHANGED: _Rule(Verdict.ADDITION, _CHANGED, "It will be built again"),
+    Kind.REMOVED: _Rule(Verdict.NARROWING, "{subject} was removed", "No stored value may need it"),
+    Kind.NARROWED: _Rule(Verdict.NARROWING, _CHANGED, "The stored values must allow that"),
+    Kind.ATTRIBUTE_REMOVED: _Rule(
+        Verdict.NARROWING,
+        "{subject} was removed",
+        "A node refuses that if it holds data. To delete the data, write `{new}`",
+    ),
+    Kind.ROOM_REMOVED: _Rule(
+        Verdict.NARROWING,
+        "{subject} has no room for other attributes than its fields",
+        "No stored value may have one",
+    ),
+    Kind.EXTRA_DECLARED: _Rule(
+        Verdict.NARROWING,
+        "{subject} may be stored as an extra field",
+        "It keeps those values, which must be {new}",
+    ),
+    Kind.UNMARKED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was removed or renamed, but the stored state has it",
+        'To rename it, write `NEW: Annotated[TYPE, StoredAs("{old}")]`. To remove it, keep it for one '
+        f"release as `{{new}}`. {_OLDER_CODE}",
+    ),
+    Kind.RETIRED_TOO_EARLY: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} is retired, but version {version} is in force and has it",
+        "Mark it with Retired(). If migrate() needs its values, also declare the machine with "
+        "version={next}",
+    ),
+    Kind.RETYPED: _Rule(
+        Verdict.NEEDS_MARK,
+        f"{_CHANGED}, but the stored values keep their type",
+        f"Declare `{{old}} | {{new}}`, and {_CONVERT}. The next release can drop `{{old}}`",
+    ),
+    Kind.CLASS_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} has lost the class {old} and gained {new}, but the stored state may hold {old}",
+        "If it was renamed, give the class `__tag__ = {old!r}`. Otherwise keep it in the union, and "
+        "remove it in a later release",
+    ),
+    Kind.MEMBER_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was removed or renamed, and {new} is new",
+        'If it was renamed, keep its value and write `__stored_as__ = {{"{new}": "{old}"}}` in the '
+        "enum. Otherwise keep it in this release, and give {new} a value of its own",
+    ),
+    Kind.VALUE_CHANGED: _Rule(
+        Verdict.NEEDS_MARK,
+        f"the value of {_CHANGED}, so stored values would become other members",
+        "Restore it, and give new members new values. With auto(), add them at the end",
+    ),
+    Kind.VALUE_RESERVED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} has the value of the removed {old}, which clients and events may still hold",
+        'Give it another value. If it means the same, write `__stored_as__ = {{"{new}": "{old}"}}`',
+    ),
+    Kind.TAG_RESERVED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} has the name of an earlier class, which rows, clients or events may still hold",
+        'Give it `__tag__ = "{old}2"`',
+    ),
+    Kind.KEY_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was removed or renamed, but the stored dicts have that key",
+        f"Declare both keys as NotRequired[...], and {_CONVERT}. The next release can drop {{old}}",
+    ),
+    Kind.REQUIRED_KEY_ADDED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was added, but the stored dicts lack it",
+        "Write `{new}: NotRequired[TYPE]`. It can be required once every stored dict has it",
+    ),
+    Kind.ENUM_VALUES: _Rule(
+        Verdict.NEEDS_MARK,
+        "use_enum_values was changed for {subject}, but the stored values keep their form",
+        _NEW_CLASS,
+    ),
+    Kind.KIND_CHANGED: _Rule(Verdict.NEEDS_MARK, _CHANGED, _NEW_CLASS),
+    Kind.KEY_ORDER: _Rule(
+        Verdict.NEEDS_MARK,
+        f"the base of {_CHANGED}, so its members would not be found as keys",
+        "Restore it. Or add an enum and an attribute with other names, copy the rows in migrate(), "
+        "and mark the old attribute with Retired()",
+    ),
+    Kind.INDEX_MISUSED: _Rule(Verdict.NEEDS_MARK, _CHANGED, "Give the new one another name"),
+}
+_NO_RULE: Final = _Rule(
+    Verdict.NEEDS_MARK, f"{_CHANGED}, which may change stored values", "Restore it"
+)
+_NO_DEFAULT: Final = _Rule(
+    Verdict.NEEDS_MARK,
+    "{subject} was added, but the stored values lack it, and {old}",
+    "Give it a constant default, as in `{new}: TYPE | None = None`. To give each stored value its own, "
+    "set it in migrate(), with version={next} on the machine. The next release can change the default, "
+    "and drop `| None`",
+)
+
+
+def judge(change: Change, version: int, default_flaw: Callable[[str, str], str]) -> SchemaChange:
+    """Return the verdict on a change while a version is in force.
+
+    `default_flaw` says why the default of a new field cannot stand for the stored values, or returns "". That
+    is no part of the schema, because it calls the field's factory.
+    """
+    rule = _RULES.get(change.kind, _NO_RULE)
+    if change.kind is Kind.FIELD_ADDED and (flaw := default_flaw(*change.field)):
+        rule, change = _NO_DEFAULT, change._replace(old=flaw)
+    words = {**change._asdict(), "version": version, "next": version + 1}
+    text, advice = rule.text.format_map(words), rule.advice.format_map(words)
+    return SchemaChange(rule.verdict, text, advice, rule.ends_rollback, change.subject)
