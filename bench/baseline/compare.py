@@ -22,8 +22,8 @@ from mosaik.testing import Process, free_ports
 
 __all__ = ["COMMIT", "run"]
 
-#: Release 0.10.0.
-COMMIT: Final = "6ec4c96d"
+#: Release 0.11.0.
+COMMIT: Final = "1ccbbf4a"
 
 _Figures = dict[str, float]
 

@@ -19,8 +19,9 @@ RELEASE: Final = "release-" + ".".join(__version__.split(".")[:2])
 def unpack(name: str) -> None:
     """Extract recorded nodes, their keys and their backups into the working directory.
 
-    ``nodes`` is of 0.9.0, and ``prepared`` is that after the steps for its upgrade. ``converted`` is what
-    0.10.0 made of it. Later archives are named after their `RELEASE`.
+    ``nodes`` is of 0.9.0, and ``prepared`` is that after the steps for its upgrade. ``pinned-0.9`` is what
+    0.10.0 and then 0.11.0 made of it. Later archives are named after their `RELEASE`, and ``pinned-0.10`` is
+    what 0.11.0 made of ``release-0.10``.
     """
     with tarfile.open(RECORDED / f"{name}.tar.xz") as archive:
         # The argument `filter` is missing before Python 3.11.4.

@@ -19,8 +19,9 @@ from tests.golden.messages import codecs, library_modules, show
 from tests.golden.nodes import VARIANTS, check_history_limits, check_node, restore_node
 from tests.golden.record import LISTINGS
 
-#: Every recorded release since 0.10, and this one even if it has yet to be recorded.
+#: Every recorded release since 0.11, and this one even if it has yet to be recorded.
 RELEASES = {RELEASE, *(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("release-*"))}
+RELEASES.remove("release-0.10")
 
 
 @pytest.mark.parametrize("name", LISTINGS)
@@ -56,7 +57,7 @@ def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> Non
     assert not missing, "add their types to `codecs`, and run `make golden`"
 
 
-@pytest.fixture(params=sorted({"converted", *RELEASES}))
+@pytest.fixture(params=sorted({"pinned-0.9", "pinned-0.10", *RELEASES}))
 def unpacked(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,13 +93,13 @@ def test_recorded_backup_restores_its_state(variant: str) -> None:
 
 
 @pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", sorted(RELEASES - {"release-0.10"}), indirect=True)
+@pytest.mark.parametrize("unpacked", sorted(RELEASES), indirect=True)
 def test_recorded_node_keeps_its_tasks_index_and_failed_timers() -> None:
     asyncio.run(check_background(Path("background")))
 
 
 @pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", sorted(RELEASES), indirect=True)
+@pytest.mark.parametrize("unpacked", ["pinned-0.10", *sorted(RELEASES)], indirect=True)
 def test_recorded_key_value_store_keeps_the_state_of_version_2() -> None:
     asyncio.run(check_history_limits(Path("keys"), Path("plain"), "plain"))
 

@@ -1,11 +1,12 @@
 """An attribute at its default is shown with that value, which the version's record holds."""
 
 from collections import deque
+from copy import copy
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 from mosaik import Machine, command
 from mosaik.groups.runtime.machine.kind_choice import kind_of
@@ -15,7 +16,6 @@ from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.state import NoValue, StateReader
 from mosaik.state.text import to_json
 from tests.groups.runtime.snapshots.harness import running
-from tests.groups.upgrades.support import previous_release
 
 
 class Mode(Enum):
@@ -70,10 +70,12 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
 
 async def test_record_without_the_defaults_is_of_the_same_code(tmp_path: Path) -> None:
     earlier = kind_of(Shop()).code.record(1)
-    with previous_release():
-        with patch.object(RowsCode, "successor", return_value=earlier):
-            async with running(tmp_path, Shop()):
-                pass
+    with patch.multiple(
+        RowsCode,
+        successor=Mock(return_value=earlier),
+        amended=Mock(side_effect=copy),
+        is_unpinned=Mock(return_value=False),
+    ):
         reader = await backed_up(tmp_path)
     assert changes(reader, "limit")[0] == (None, NoValue.DEFAULT, 99)
 
@@ -83,7 +85,7 @@ def test_defaults_never_take_a_record_over_its_limit() -> None:
 
     def size(limit: int) -> int:
         with patch.object(machine_record, "MAX_RECORD_BYTES", limit):
-            return len(machine_record_codec.encode(code.successor(None, 1, may_pin=True)))
+            return len(machine_record_codec.encode(code.successor(None, 1)))
 
     bare = size(0)
     assert bare < size(bare + 150) <= bare + 150

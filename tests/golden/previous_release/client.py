@@ -108,10 +108,13 @@ class Payments:
         made_at = datetime(2024, 2, 29, 12, 30, 15, number, zone)
         currency = [*Currency][number % 2]
         payment = Payment(self.name, number, Decimal(f"{number}.50"), currency, made_at)
-        # The new client sends this context, and a new leader stores it with the timers.
+        # The client sends this context, and the leader stores it with the timers.
         context = SpanContext(trace_id_of(payment), 1, is_remote=False)
         with use_span(NonRecordingSpan(context)):
             self.receipts.append(await self._submit(client, payment))
+        # A read under a lease sees what was just acknowledged.
+        latest = self.receipts[-1]
+        assert_same(await client.query(Ledger.receipt(latest.position)), latest)
 
     async def _submit(self, client: Client[Any, Any, Any], payment: Payment) -> Receipt:
         """Have a payment declined, failed and accepted. An odd number makes each call idempotent."""
@@ -140,6 +143,10 @@ class Payments:
         receipts, settled = await client.query(Ledger.contents(), Consistency.WEAK)
         assert_same([each for each in receipts if each.payment.payer == self.name], self.receipts)
         assert_same(sorted(settled), [*range(len(receipts))])
+        notified = await client.query(Ledger.notifications(), Consistency.WEAK)
+        assert_same(sorted(position for position, _ in notified), [*range(len(receipts))])
+        indexed = await client.query(Ledger.indexed(), Consistency.WEAK)
+        assert_same(indexed, sorted((each.leader, each.position) for each in receipts))
         await until(lambda: len(self.events) >= len(self.receipts), TIMEOUT)
         assert_same([each.value for each in self.events], [each.payment for each in self.receipts])
 

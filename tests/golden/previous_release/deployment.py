@@ -25,8 +25,9 @@ from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.machines import Ledger
 from tests.waiting import until
 
-#: Release 0.10.0. `.ci/run` names the commit too.
-PREVIOUS = "6ec4c96d"
+#: Release 0.11.0. `.ci/run` names the commit too.
+PREVIOUS = "1ccbbf4a"
+READ_LEASE = 0.2
 _WRAPPER = wrapper_of(Path())
 
 
@@ -104,6 +105,8 @@ class Deployment:
                     await process.start()
                 self._clients[process] = release
             await asyncio.gather(*map(_wait_online, self.cluster))
+            for operator in self.operators:
+                await operator.reconfigure(read_lease=READ_LEASE)
             yield
 
     async def replace(
@@ -187,6 +190,7 @@ class Deployment:
             for node in self.cluster:
                 await self._wait_for_comparisons(operator, node, *indices)
                 report = await operator.status(node.address)
+                assert report.settings["read_lease"] == READ_LEASE
                 assert "diverged" not in [each.code for each in report.problems], report.problems
                 # Nor was there a difference earlier, or any other error.
                 errors = re.findall(r".* (?:ERROR|CRITICAL) mosaik.*", log_of(node))

@@ -2,17 +2,18 @@
 
 import sys
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from importlib.metadata import entry_points
 from pathlib import Path
+from typing import Annotated, Any
 
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
 import mosaik
-from mosaik import Machine, Rejected, command, query
+from mosaik import IndexOf, Machine, Rejected, Table, TaskRun, command, query, task
 
 #: The directory from which this process has imported mosaik. The versions of two releases may be equal.
 SOURCE = str(Path(mosaik.__file__).parents[1])
@@ -53,11 +54,6 @@ class Payment:
     currency: Currency
     made_at: datetime
 
-    def __repr__(self) -> str:
-        # 0.10.0 keeps the instant of a datetime, but not its offset.
-        made_at = self.made_at.astimezone(UTC)
-        return repr((self.payer, self.number, self.amount, self.currency, made_at))
-
 
 @dataclass
 class Receipt:
@@ -74,10 +70,18 @@ class Declined(Rejected):
         self.payment = payment
 
 
-class Ledger(Machine, name="ledger"):
-    """A command or a timer that takes effect twice leaves a second row."""
+@task
+async def notify(run: TaskRun, position: int) -> Any:
+    return Ledger.mark_notified(position, SOURCE)
+
+
+class Ledger(Machine, name="ledger", tasks=[notify]):
+    """A command, timer or task that takes effect twice leaves a second row."""
 
     receipts: dict[int, Receipt] = {}
+    by_leader: Annotated[Table[tuple[str, int], int], IndexOf("receipts", "leader")]
+    #: The position of each receipt whose task has run, and the `SOURCE` that ran it.
+    notified: dict[int, tuple[int, str]] = {}
     settled: dict[int, int] = {}
     #: The trace in which each receipt's timer has fired.
     timer_traces: dict[int, int] = {}
@@ -86,6 +90,7 @@ class Ledger(Machine, name="ledger"):
     def pay(self, payment: Payment) -> Receipt:
         position = len(self.receipts)
         self.receipts[position] = Receipt(position, payment, SOURCE, _trace_id())
+        notify.enqueue(position)
         self.emit(payment.payer, payment)
         self.schedule(Ledger.settle(position), after=0.2, key=f"settle/{position}")
         # This timer never fires, so every snapshot and every later leader must have it.
@@ -103,13 +108,21 @@ class Ledger(Machine, name="ledger"):
         raise LookupError(f"no account for payment {payment.number}")
 
     @command
-    def fail_later(self, payment: Payment) -> None:
-        self.schedule(Ledger.fail(payment), after=0, key="failing")
-
-    @command
     def settle(self, position: int) -> None:
         self.settled[len(self.settled)] = position
         self.timer_traces[position] = _trace_id()
+
+    @command
+    def mark_notified(self, position: int, source: str) -> None:
+        self.notified[len(self.notified)] = position, source
+
+    @query
+    def notifications(self) -> list[tuple[int, str]]:
+        return [*self.notified.values()]
+
+    @query
+    def indexed(self) -> list[tuple[str, int]]:
+        return [*self.by_leader]
 
     @query
     def traced(self) -> list[tuple[Receipt, int]]:
@@ -121,7 +134,7 @@ class Ledger(Machine, name="ledger"):
 
     @query
     def unsettled(self) -> int:
-        return len(self.receipts) - len(self.settled)
+        return len(self.receipts) - min(len(self.settled), len(self.notified))
 
     @query
     def contents(self) -> tuple[list[Receipt], list[int]]:

@@ -1,4 +1,4 @@
-"""What needs every member is refused beside the previous release, which stops at it afterwards."""
+"""Additions wait for members of the previous release, which serves this release's data or stops."""
 
 import asyncio
 import shutil
@@ -13,8 +13,8 @@ import pytest
 
 from bench.commits import wrapper_of
 from mosaik import CommandFailed, Group, Network, Operator
-from mosaik.errors import AdditionNotInForce, GroupError, GroupTerminated, VersionNotInForce
-from mosaik.testing import Cluster, read_log
+from mosaik.errors import AdditionNotInForce, GroupError, VersionNotInForce
+from mosaik.testing import Cluster
 from tests.golden.previous_release import edits, shop, sole_node
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import Release
@@ -45,7 +45,7 @@ async def leading(cluster: Cluster, machine: Any) -> AsyncGenerator[Group[Any, A
             yield group
 
 
-async def test_features_are_refused_until_every_member_has_upgraded(
+async def test_additions_are_refused_while_old_members_lack_them(
     tmp_path: Path, old: Release
 ) -> None:
     cluster = Cluster(
@@ -57,23 +57,13 @@ async def test_features_are_refused_until_every_member_has_upgraded(
     )
     async with cluster, cluster.client() as client:
         await client.execute(shop.Shop.place("first"))
-        for source in edits.INDEX, edits.FIELD, edits.TYPE, edits.KEY_TYPE:
+        for source in edits.INDEX, edits.FIELD, edits.TYPE, edits.KEY_TYPE, edits.TASK:
             machine = load(source)
             async with leading(cluster, machine) as group:
                 with pytest.raises(AdditionNotInForce):
                     await group.execute(machine.use())
-                with pytest.raises(VersionNotInForce, match=r"runs mosaik 0\.10"):
+                with pytest.raises(VersionNotInForce, match="lack"):
                     await group.upgrade()
-                with pytest.raises(VersionNotInForce, match=r"needs mosaik 0\.11 on every member"):
-                    await group.reconfigure(read_lease=0.1)
-
-        # The previous release bonds only with a member that has the same calls.
-        for source in edits.TASK, edits.COMMAND, edits.ARGUMENT:
-            with pytest.raises(
-                GroupTerminated, match=r"runs mosaik 0\.10\. Upgrade mosaik on every"
-            ):
-                async with leading(cluster, load(source)):
-                    pass
 
         await client.execute(shop.Shop.place("last"))
         assert await client.query(shop.Shop.everything()) == "5 first last"
@@ -95,21 +85,24 @@ CASES = {
     "unchanged": Case([edits.ORIGINAL], edits.ORIGINAL, SERVES),
     "struct": Case([edits.STRUCT], edits.STRUCT, SERVES),
     "default undone": Case([edits.DEFAULT], edits.ORIGINAL, SERVES),
-    "default": Case([edits.DEFAULT], edits.DEFAULT, STOPS),
+    "default": Case([edits.DEFAULT], edits.DEFAULT, SERVES),
     "failure": Case([edits.FAILURE, edits.ORIGINAL], edits.ORIGINAL, SERVES),
-    "task": Case([edits.TASK], edits.ORIGINAL, STOPS),
-    # After a restore, the previous release would not hold the calls that are left.
-    "task removed": Case([edits.TASK, edits.ORIGINAL], edits.ORIGINAL, STOPS),
-    "index": Case([edits.INDEX], edits.PLAIN_TABLE, STOPS),
-    "field": Case([edits.FIELD], edits.FIELD, STOPS),
-    "command": Case([edits.COMMAND], edits.COMMAND, STOPS),
-    # The previous release would give the first timer the default of its code, and not the recorded one.
-    "argument": Case([edits.ARGUMENT, edits.ARGUMENT_DEFAULT], edits.ARGUMENT_DEFAULT, STOPS),
-    "leases": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, read_leases=(0.05,)),
-    "leases ended": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, read_leases=(0.05, 0)),
-    "type": Case([edits.TYPE], edits.TYPE, "ConfigError"),
+    "task": Case([edits.TASK], edits.TASK, SERVES),
+    "index": Case([edits.INDEX], edits.INDEX, SERVES),
+    "index as a table": Case([edits.INDEX], edits.PLAIN_TABLE, STOPS),
+    "field": Case([edits.FIELD], edits.FIELD, SERVES),
+    "command": Case([edits.COMMAND], edits.COMMAND, SERVES),
+    # The first timer gets the recorded default, and not that of the code.
+    "argument": Case(
+        [edits.ARGUMENT, edits.ARGUMENT_DEFAULT],
+        edits.ARGUMENT_DEFAULT,
+        "serves 5 now now now! later later later!",
+    ),
+    "leases": Case([edits.ORIGINAL], edits.ORIGINAL, SERVES, read_leases=(0.05,)),
+    "leases ended": Case([edits.ORIGINAL], edits.ORIGINAL, SERVES, read_leases=(0.05, 0)),
+    "type": Case([edits.TYPE], edits.TYPE, "serves 0.0.0.1 now now later later"),
     "type undone": Case([edits.TYPE], edits.ORIGINAL, STOPS),
-    "key type": Case([edits.KEY_TYPE], edits.KEY_TYPE, "ConfigError"),
+    "key type": Case([edits.KEY_TYPE], edits.KEY_TYPE, SERVES),
 }
 
 
@@ -139,20 +132,14 @@ async def test_previous_release_serves_data_correctly_or_stops(
     expected: dict[Path, str] = {}
     for name, case in CASES.items():
         expected |= dict.fromkeys(await leave_data(tmp_path / name, case), case.outcome)
-    expected[tmp_path / "failure" / "log"] = STOPS  # A snapshot has no trace of it.
-    leased = tmp_path / "leases" / "log" / "data"
-    before = read_log("sqlite", data_dir=leased)
     command = [*wrapper_of(old.source), sys.executable, "-m", sole_node.__name__]
     await asyncio.to_thread(subprocess.run, [*command, *map(str, expected)], check=True)
     outcomes = {each: (each / "outcome").read_text() for each in expected}
     wrong = [f"{at}: {it}" for at, it in outcomes.items() if it.partition(":")[0] != expected[at]]
     assert not wrong, "\n".join(wrong)
-    assert len(read_log("sqlite", data_dir=leased)) == len(before), "it has led a log with leases"
 
-    # The attempt has done no harm: this release continues, and holds the tasks of the restored backup.
-    machine = load(edits.TASK)
-    for directory in (tmp_path / "task").iterdir():
+    # The attempt has done no harm: this release continues.
+    machine = load(edits.INDEX)
+    for directory in (tmp_path / "index as a table").iterdir():
         async with running(directory, machine) as group:
             assert (await group.query(machine.everything())).startswith("5 now now")
-            assert len(await group.tasks()) == 1
-            assert await group.release_tasks() == (directory.name == "backup")

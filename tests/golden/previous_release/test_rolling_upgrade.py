@@ -2,7 +2,6 @@
 
 import asyncio
 import sys
-from contextlib import chdir, suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -21,15 +20,14 @@ from mosaik import (
     Network,
 )
 from mosaik.client.connection import Connection
-from mosaik.testing import ClusterNode, ProcessEnded, assert_replicas_agree
+from mosaik.testing import ClusterNode
 from tests.golden.previous_release.client import TIMEOUT, connect
-from tests.golden.previous_release.deployment import Deployment, Release, log_of
+from tests.golden.previous_release.deployment import Deployment, Release
 from tests.golden.previous_release.machines import Currency, Ledger, Payment
 from tests.golden.previous_release.upgrade import upgrade
 from tests.groups.upgrades.shop import EDITS, SOURCE
 from tests.platforms import needs_posix
 from tests.schema.calls.support import IMPORTS, release
-from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_posix("env")]
 
@@ -68,96 +66,32 @@ async def count_tracebacks(member: ClusterNode, key: GroupKey | Credential) -> i
     return count
 
 
-async def test_failure_uses_up_its_key_only_while_an_old_member_may_apply_it(
+async def test_failure_leaves_its_key_unused_under_a_leader_of_either_release(
     tmp_path: Path, old: Release, new: Release
 ) -> None:
     deployment = Deployment(tmp_path, "sqlite")
-    first, second, third = deployment.cluster
-    operator, _ = deployment.operators
-
-    async def wait_for_timer(*, is_failing: bool) -> None:
-        async with asyncio.timeout(TIMEOUT):
-            while is_failing != any(
-                each.code == "timer_failed"
-                for each in (await operator.status(first.address)).problems
-            ):
-                await asyncio.sleep(0.1)
-
+    first, _, third = deployment.cluster
     async with (
         deployment.running(members=old, clients={}),
         connect(tmp_path / "node-1.toml", "group") as client,
     ):
-        assert await is_used_up_by_failure(client, "old")
         await deployment.replace(first, new)
-        await deployment.replace(second, new)
-        await deployment.lead(first)
-        assert await is_used_up_by_failure(client, "mixed")
+        for leader in third, first:
+            await deployment.lead(leader)
+            assert not await is_used_up_by_failure(client, leader.name)
 
-        # The old member passes a result on unread, and repeats it from its table of keys.
+        # The old member passes a result on unread.
         group_key = GroupKey.from_file(tmp_path / "group.key")
         with patch.object(Connection, "is_leader", new=True):  # The client stays with that member.
             assert await count_tracebacks(third, group_key) == 2
             assert await count_tracebacks(third, group_key.issue("web", role="write")) == 0
-
-        # The old member applies the retry of a timer. As the leader, it drops the timer.
-        await client.execute(Ledger.fail_later(PAYMENT))
-        await wait_for_timer(is_failing=True)
-        await deployment.lead(third)
-        await wait_for_timer(is_failing=False)
-
-        # The record that all have upgraded does not end the way back.
-        await deployment.replace(third, new)
-        await until(lambda: "Ledger: every member speaks protocol" in log_of(third), TIMEOUT)
-        await deployment.replace(third, old)
-        await deployment.lead(third)  # It has a bond with the next leader.
-        await deployment.lead(first)
-        assert await is_used_up_by_failure(client, "rolled back")
-
-        await deployment.replace(third, new)
-        await third.stop(timeout=TIMEOUT)  # An outage changes nothing.
-        assert not await is_used_up_by_failure(client, "new")
-        for key in "old", "mixed", "rolled back":
-            assert await is_used_up_by_failure(client, key)
-
-        # That failure does end it, with an error.
-        with chdir(old.source), suppress(ProcessEnded):
-            await third.start(timeout=TIMEOUT)
-        await until(lambda: not third.is_running, TIMEOUT)
-        assert "Invalid enum value 4" in log_of(third)
-        with chdir(new.source):
-            await third.start(timeout=TIMEOUT)
-        await deployment.lead(third)
-        assert not await is_used_up_by_failure(client, "newer")
-        await assert_replicas_agree(deployment.cluster)
-
-
-@pytest.mark.parametrize("by_snapshot", [False, True], ids=["log", "snapshot"])
-async def test_old_member_stops_when_it_receives_read_leases(
-    tmp_path: Path, old: Release, new: Release, by_snapshot: bool
-) -> None:
-    deployment = Deployment(tmp_path, "sqlite")
-    *others, third = deployment.cluster
-    operator, _ = deployment.operators
-    async with deployment.running(members=new, clients={}):
-        await third.stop(timeout=TIMEOUT)
-        await operator.reconfigure(read_lease=0.1)
-        for node in others if by_snapshot else ():
-            await node.query(Ledger.unsettled())
-            await operator.snapshot(node.address)
-        with chdir(old.source), suppress(ProcessEnded):
-            await third.start(timeout=TIMEOUT)
-        await until(lambda: not third.is_running, TIMEOUT)
-        assert "max_voters" in log_of(third)
-
-        await third.start(timeout=TIMEOUT)
-        await deployment.lead(third)
 
 
 #: A node of the previous release stores a key. Then a client calls the node that has replaced it.
 OLD_PROCESS = """
 import asyncio, sys
 from mosaik import Client, ConsensusConfig, GroupKey, Network, Unknown
-from mosaik.errors import CodecError
+from mosaik.errors import AdditionNotInForce
 
 async def main(directory, address=None):
     key = GroupKey.from_file(f"{directory}/group.key")
@@ -172,7 +106,7 @@ async def main(directory, address=None):
         for name in ("first", "second", "third"):
             assert (await client.execute(put(name), idempotency_key=name)).result == name
         (removed,) = await asyncio.gather(client.execute(Shop.clear()), return_exceptions=True)
-        assert isinstance(removed, CodecError) and "update the caller" in str(removed), removed
+        assert isinstance(removed, AdditionNotInForce) and "update the caller" in str(removed), removed
         assert await client.query(Shop.speed()) == Unknown("", "fast")
 
 asyncio.run(main(*sys.argv[1:]))

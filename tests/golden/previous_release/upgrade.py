@@ -62,6 +62,8 @@ async def upgrade(
 
         receipts, _ = await first.query(Ledger.contents())
         traced = await first.query(Ledger.traced())
+        notified = await first.query(Ledger.notifications())
+    assert {Path(source) for _, source in notified} == {old.source, new.source}
     pairs = {(each.payment.payer, Path(each.leader)) for each in receipts}
     assert pairs == {(client, leader.source) for client in clients for leader in (old, new)}
     for receipt, timer_trace in traced:

@@ -1,4 +1,4 @@
-"""The script that made ``converted.tar.xz``. It runs only with 0.10.0, in an unpacked ``prepared.tar.xz``.
+"""The first step to ``pinned-0.9.tar.xz``. It runs only with 0.10.0, in an unpacked ``prepared.tar.xz``.
 
 It takes those nodes through docs/how-to/upgrade-from-0.9.md. Besides ``plain`` and ``encrypted``, it leaves:
 

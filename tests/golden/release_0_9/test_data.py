@@ -1,6 +1,6 @@
 """Data that needs the conversion of 0.10.0 is refused unchanged, and all other data of 0.9.0 works.
 
-``prepared`` has the nodes as 0.9.0 left them, and `record` says what 0.10.0 then did in ``converted``.
+``prepared`` has the nodes as 0.9.0 left them, and `record` says what 0.10.0 then did in ``pinned-0.9``.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -45,7 +45,7 @@ OLD_INDEX, NEW_INDEX = 10, 18
 @pytest.fixture(autouse=True)
 def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    unpack("converted")
+    unpack("pinned-0.9")
     Path("old").mkdir()
     with chdir("old"):
         unpack("prepared")
@@ -94,6 +94,7 @@ async def test_restore_refuses_old_snapshot_that_was_unreadable_at_the_start(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(lifecycle, "refuse_old_data", AsyncMock())
+    monkeypatch.setattr(lifecycle, "refuse_unpinned", AsyncMock())
     with pytest.raises(GroupTerminated, match=STEPS):
         async with running("opened", Depot()):
             pass
@@ -131,6 +132,13 @@ async def test_backup_that_starts_at_an_old_snapshot_is_neither_rewound_nor_read
         await restore(Path(backup), Path("new"), OLD_INDEX, dry_run=True)
     with pytest.raises(StorageMismatch, match=STEPS):
         StateReader(backup)
+
+
+async def test_new_member_catches_up_through_unpinned_records() -> None:
+    async with running("depot", Depot()) as (network, group):
+        state = await group.query(Depot.describe())
+        async with running("new", Depot(), network) as (_, joined):
+            assert await joined.query(Depot.describe()) == state
 
 
 async def test_plain_machine_starts_from_its_snapshot_of_0_9() -> None:

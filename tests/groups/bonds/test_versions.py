@@ -40,11 +40,11 @@ async def test_peers_without_common_version_log_both_ranges_and_stay_claimants(
 ) -> None:
     monkeypatch.setattr(mesh, "_limited_log", RateLimitedLog(logging.getLogger("mosaik.groups")))
     old, new = await world.node(), await world.node()
-    groups = [join_speaking(old, VersionRange(1, 2)), join(new)]
+    groups = [join_speaking(old, VersionRange(5, 5)), join(new)]
     await until(lambda: all(each.bonds().refused["INCOMPATIBLE_VERSION"] > 1 for each in groups))
-    assert f"{old.peer.short} speaks 1 to 2" in caplog.text
-    assert f"{new.peer.short} speaks 5 to 6" in caplog.text
-    assert f"upgrade mosaik on {old.peer.short}" in caplog.text
+    assert f"{old.peer.short} speaks 5 to 5" in caplog.text
+    assert f"{new.peer.short} speaks {SUPPORTED}" in caplog.text
+    assert f"upgrade mosaik on {old.peer.short} to 0.11.0 first" in caplog.text
     for group in groups:
         assert group.bonds().is_empty
         assert group._running.mesh.claimants(), "the node would bootstrap a second cluster"

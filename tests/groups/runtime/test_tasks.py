@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from mosaik import ConfigError, Network, Operator, blocking
-from mosaik.errors import PermissionDenied, VersionNotInForce
+from mosaik.errors import PermissionDenied
 from mosaik.groups import TaskCounts
 from mosaik.groups.runtime import tasks
 from mosaik.groups.status import build_report, problems
@@ -21,7 +21,7 @@ from mosaik.testing import Cluster
 from tests.groups.fakes import KEY, World
 from tests.groups.runtime.post_office import BROKEN, RUNS, STUCK, Closed, Office, Swept, reset
 from tests.groups.runtime.snapshots.harness import QUICK, join
-from tests.groups.upgrades.support import AnyGroup, Nodes, previous_release
+from tests.groups.upgrades.support import AnyGroup, Nodes
 from tests.monitoring.test_metrics import registry_of
 from tests.waiting import until
 
@@ -130,21 +130,6 @@ async def test_tasks_need_a_machine_and_the_role_of_an_operator(world: World, no
         for call in (it.tasks, it.retry_failed_tasks, it.cancel_failed_tasks, it.release_tasks):
             with pytest.raises(PermissionDenied):
                 await call()
-
-
-@pytest.mark.slow
-async def test_change_of_a_task_is_not_sent_to_a_leader_of_the_previous_release(
-    nodes: Nodes,
-) -> None:
-    await nodes.form(Office(), Office(), Office())
-    leader, other, _ = await nodes.by_role()
-    id = await post(leader.group, "good", after=3600)
-    with previous_release():
-        await other.restart(Office())
-    await leader.group.transfer_leadership(other.peer)
-    assert await states(leader.group) == ["scheduled"]
-    with pytest.raises(VersionNotInForce, match="older release of mosaik"):
-        await leader.group.cancel_task(id)
 
 
 async def test_status_and_metrics_show_failures_without_application_data() -> None:

@@ -23,7 +23,7 @@ from mosaik.machines.machine.replication.leader.tracing import MAX_DEPTH
 from mosaik.testing import Cluster, ClusterNode
 from tests.groups.fakes import World
 from tests.groups.tracing.shop import EXPORTER, Row, Shop, finished, new_provider, paths, span
-from tests.groups.upgrades.support import Node, Nodes, previous_release
+from tests.groups.upgrades.support import Node, Nodes
 from tests.waiting import leave_time, until
 
 IDS = bytes(range(1, 25)) + b"\1"
@@ -101,15 +101,6 @@ async def test_trace_of_follower_reaches_next_leader(world: World, nodes: Nodes)
     with span("request"):  # One of the two stays a follower.
         await asyncio.gather(*(each.group.execute(Shop.tick()) for each in others))
     assert paths(finished()) == {"request > execute tick > command tick"}
-
-
-async def test_follower_offers_no_context_on_bond_of_previous_release(nodes: Nodes) -> None:
-    with previous_release():
-        await nodes.form(Shop(), Shop())
-        _, follower = await nodes.by_role()
-        with span("request"):
-            await follower.group.execute(Shop.tick())
-    assert paths(finished()) == {"request > execute tick"}
 
 
 @pytest.mark.slow

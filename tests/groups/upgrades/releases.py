@@ -5,8 +5,6 @@ import types
 from itertools import count
 from typing import Any
 
-from mosaik.testing import MachineHarness
-
 SOURCE = """
 from collections import deque
 from dataclasses import dataclass, field
@@ -67,10 +65,3 @@ def release(*edits: Edit) -> Any:
     sys.modules[module.__name__] = module  # Annotations are resolved there.
     exec(source, vars(module))
     return module.Shop
-
-
-def unpinned(factory: Any) -> MachineHarness[Any, Any, Any]:
-    """Return a harness whose record is as mosaik 0.10 wrote it."""
-    harness: MachineHarness[Any, Any, Any] = MachineHarness(factory)
-    harness._put_in_force(harness._code.successor(None, harness.version, may_pin=False))
-    return harness

@@ -12,14 +12,13 @@ from mosaik.encoding.codec import PlainCodec
 from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups.runtime.machine.versions import activation
 from mosaik.groups.runtime.machine.versions.activation import Activation
-from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives import machine_record
 from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, revision_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, method, release, version
-from tests.groups.upgrades.support import Node, Nodes, previous_release
-from tests.planting import Change, edits, returns, skips
+from tests.groups.upgrades.support import Node, Nodes
+from tests.planting import Change, edits, skips
 from tests.waiting import until
 
 NOTE = field("note: str = ''")
@@ -248,26 +247,6 @@ async def test_group_that_starts_with_rival_releases_takes_the_schema_of_the_old
 
 
 @pytest.mark.slow
-async def test_defaults_of_previous_release_are_recorded_once_all_report_the_same(
-    nodes: Nodes,
-) -> None:
-    free, pro = (release(attribute(f"plan: Plan = Plan.{each}")) for each in ("FREE", "PRO"))
-    with previous_release():
-        first, second = await nodes.form(free(), free())
-    await first.restart(free())
-    await lead(first, nodes)
-    assert revision(first) is None
-    await second.restart(pro())  # The fingerprints of 0.10 cannot tell these apart.
-    await lead(first, nodes)
-    assert revision(first) is None
-    assert "different defaults for plan" in await conflict(first)
-    await second.restart(free())
-    await until(lambda: revision(second) == 0)
-    await second.restart(pro())
-    assert await read(second, "self.plan.name") == "'FREE'"
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("scenario", "bug"),
     [
@@ -284,12 +263,8 @@ async def test_defaults_of_previous_release_are_recorded_once_all_report_the_sam
             test_added_command_can_be_rolled_back_unless_a_timer_holds_it,
             skips(RowsCode.require_state),
         ),
-        (
-            test_defaults_of_previous_release_are_recorded_once_all_report_the_same,
-            returns(Rollout._differing_defaults, []),
-        ),
     ],
-    ids=["old member", "disconnected member", "late decision", "timer", "differing defaults"],
+    ids=["old member", "disconnected member", "late decision", "timer"],
 )
 async def test_scenario_detects_its_planted_bug(
     scenario: Callable[[Nodes], Awaitable[None]],

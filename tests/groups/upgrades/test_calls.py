@@ -4,13 +4,11 @@ import asyncio
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from mosaik import IdempotencyConflict, Unknown
 from mosaik.errors import AdditionNotInForce, CodecError, GroupMismatch, VersionNotInForce
-from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess, Clients, with_clients
@@ -105,18 +103,13 @@ def test_only_the_calls_that_need_an_addition_wait_for_every_member(is_leader_ne
         assert group.calls() == ["a", "b", "a", "b", "c", "x!"]
 
 
-def test_refused_call_keeps_its_key_while_a_member_may_run_the_previous_release(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_refused_call_leaves_its_key_unused() -> None:
     with rollout() as group:
         old, new, _ = group.nodes
         group.deploy(NEW, new, leader=new)
-        with monkeypatch.context() as patch:
-            patch.setattr(GroupProtocol, "allows", Mock(return_value=False))
-            group.deploy(NEW, new, leader=new)
-            (refused,) = group.execute(new, NEW.put("x", urgent=True), key="kept")
-            assert isinstance(refused, VersionNotInForce)
-            assert group.execute(old, OLD.put("y"), key="kept") == ["y"]
+        (refused,) = group.execute(new, NEW.put("x", urgent=True), key="kept")
+        assert isinstance(refused, VersionNotInForce)
+        assert group.execute(old, OLD.put("y"), key="kept") == ["y"]
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from mosaik.machines.machine.evaluation.transaction import Transaction, Workspac
 from mosaik.machines.machine.replication import recording
 from mosaik.machines.machine.rows.store import DROP
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.releases import attribute, field, release, unpinned, version
+from tests.groups.upgrades.releases import attribute, field, release, version
 from tests.planting import Change, edits, returns
 
 Harness = MachineHarness[Any, Any, Any]
@@ -135,32 +135,6 @@ def test_added_field_without_a_fixed_default_is_refused_with_a_remedy_that_works
     assert read(harness, "type(self.orders['a'].id) is UUID") == "True"
 
 
-@pytest.mark.parametrize(
-    ("edit", "old", "new", "named"),
-    [
-        (attribute, "it: int = 1", "it: int = 2", r"Shop\.it.*0\.10.*now\(\).*mosaik state show"),
-        (attribute, "it: Order | Plan = Order(1)", "it: Order | Plan = Plan.PRO", r"Shop\.it"),
-        (
-            field,
-            "it: Annotated[int, Since(2)] = 1",
-            "it: Annotated[int, Since(2)] = 2",
-            r"Order\.it",
-        ),
-        (field, "it: Annotated[int, Since(2)] = 1", "it: int = 2", r"Order\.it"),
-        (field, "it: Annotated[int, Since(2)] = 1", "it: int", r"Order\.it"),
-    ],
-)
-def test_edited_default_is_refused_until_the_record_is_pinned(
-    edit: Any, old: str, new: str, named: str
-) -> None:
-    first, edited = (release(edit(each), version(2)) for each in (old, new))
-    harness = unpinned(first)
-    with pytest.raises(ConfigError, match=f"default of {named}"):
-        harness.restart(edited)
-    harness.restart(first)
-    harness.restart(edited)
-
-
 def test_large_default_whose_rows_an_old_leader_removed_is_not_replaced() -> None:
     first, edited = (release(attribute(f"it: str = '{each}' * 20_000")) for each in "ab")
     harness: Harness = MachineHarness(first)
@@ -241,13 +215,3 @@ def test_added_field_whose_default_cannot_be_saved_is_refused() -> None:
     harness: Harness = MachineHarness(release())
     with pytest.raises(ConfigError, match=r"field Order\.it.*cannot be saved"):
         harness.restart(release(field("it: object = object()")), rollout=True)
-
-
-def test_pin_adds_the_fingerprint_by_which_the_previous_release_refuses_an_edit() -> None:
-    code = release(field("it: int = field(default=1, init=False)"))
-    harness = unpinned(code)
-    before = dict(harness._record.types)["#:Order"]
-    harness.restart(code)
-    declared = kind_of(code()).code.declaration
-    assert declared is not None
-    assert before != dict(harness._record.types)["#:Order"] == dict(declared.types)["#:Order"]

@@ -27,7 +27,6 @@ from mosaik.errors import (
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.testing import MachineHarness
 from tests.client.member import member
-from tests.groups.upgrades.releases import unpinned
 from tests.groups.upgrades.support import Nodes
 
 EVERYTHING = ("command", "field", "attribute")
@@ -396,8 +395,6 @@ def test_default_that_becomes_another_class_of_its_union_changes_no_value() -> N
 
         return Door
 
-    with pytest.raises(ConfigError, match=r"default of Door\.state.*now\(\).*mosaik state show"):
-        unpinned(door(opened(1))).restart(door(closed(1)))
     harness = MachineHarness(door(opened(1)))
     harness.restart(door(closed(1)))
     assert harness.machine.state == opened(1)

@@ -77,7 +77,7 @@ def added_call_runs_before_its_record(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.RECORDED_DEFAULT, seeds=3, machine=True)
 def default_is_recorded_only_with_its_addition(patch: pytest.MonkeyPatch) -> None:
     """A command may store the leader's default by leaving it out, and the next leader has another."""
-    edits(RowsCode.amended, "self._amended(record) if is_due else record", "record").plant(patch)
+    edits(RowsCode.amended, "self._amended(record)", "record").plant(patch)
 
 
 @bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)

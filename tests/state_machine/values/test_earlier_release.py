@@ -1,6 +1,6 @@
-"""Commands and events with times, beside mosaik 0.10.0. The bytes here were recorded from that release."""
+"""Commands with times as mosaik 0.10.0 stored them, and an event as 0.11.0 did."""
 
-from datetime import datetime
+from datetime import datetime, timedelta, timezone
 from typing import Any, Final
 
 import msgspec
@@ -8,8 +8,8 @@ import pytest
 
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.state_machine.protocol.state_machine import internals_of
-from mosaik.state_machine.values.event_codec import encode_event_value
-from tests.state_machine.values.bookings import COMMANDS, OFFSET, REPEATED, Calendar, Slot
+from mosaik.state_machine.values.event_codec import EventDecoder, encode_event_value
+from tests.state_machine.values.bookings import COMMANDS, REPEATED, Calendar
 
 KEY_HASH: Final = "5cbcb0cee824b91866cd67f57a6643dd"
 FINGERPRINTS: Final = {
@@ -65,9 +65,12 @@ def test_plain_decoder_reads_the_instant_of_an_argument_with_a_zone() -> None:
     assert msgspec.msgpack.decode(payload, type=Book).at.timestamp() == REPEATED.timestamp()
 
 
-@pytest.mark.parametrize(("value", "of"), [({"at": [OFFSET]}, Any), (Slot(OFFSET, REPEATED), Slot)])
-def test_plain_decoder_reads_an_event_as_it_did(value: Any, of: Any) -> None:
-    before, now = msgspec.msgpack.encode(value), encode_event_value(value)
-    assert repr(msgspec.msgpack.decode(now, type=of)) == repr(
-        msgspec.msgpack.decode(before, type=of)
+@pytest.mark.parametrize("of", [Any, dict[str, datetime]])
+def test_event_with_doubled_entries_is_read_like_a_new_one(of: Any) -> None:
+    value = {"at": datetime(2026, 3, 1, tzinfo=timezone(timedelta(hours=2)))}
+    doubled = bytes.fromhex(
+        "82a26174d950323032362d30332d30315430303a30303a30302e3030303030303030303935353730"
+        "303034383033323035353035303034383034383034383034383034383034383034383034383033322b30323a3030a26174d6ff69a36560"
     )
+    for encoded in doubled, encode_event_value(value):
+        assert repr(EventDecoder(of).decode(encoded)) == repr(value)

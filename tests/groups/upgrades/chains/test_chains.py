@@ -71,7 +71,7 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         "too early|has stopped",
     ),
     "a new default is not recorded before the first command": (
-        edits(RowsCode.amended, "if is_due", "if False"),
+        edits(RowsCode.amended, "if self.describes(record)", "if False"),
         run_harness_chain,
         3,
         "has changed|too early",

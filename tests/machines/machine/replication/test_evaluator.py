@@ -20,7 +20,6 @@ from mosaik.groups.runtime.machine.session_table import CachedResult
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
-from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader import evaluator
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
@@ -96,10 +95,7 @@ class Leader:
         )
         self.applier.attach(Mock(entries=self._entries))
         runner.join(lambda: self.applier.context_at(0), Budget)
-        self.allows = Mock(return_value=True)
-        self.evaluator = Evaluator(
-            self.machine, runner, self.applier, lambda run: run(), Mock(), self.allows
-        )
+        self.evaluator = Evaluator(self.machine, runner, self.applier, lambda run: run(), Mock())
         self.log: list[Entry[Any]] = []
         self.term = 0
         self.elect()
@@ -148,7 +144,7 @@ class Leader:
         self.commit()
 
     def upgrade(self) -> None:
-        record = self.applier.code.successor(self.applier.machine_record, 2, may_pin=True)
+        record = self.applier.code.successor(self.applier.machine_record, 2)
         self.evaluator.upgrade(2, machine_record_codec.encode(record), Mock(), lambda: True)
 
     def step(self, count: int = 1, now: float = 0) -> None:
@@ -285,17 +281,6 @@ async def test_failure_leaves_its_key_unused_but_not_its_sequence_number() -> No
     leader.expect("run -1; 6 raises Rejected; 7 repeats 6")
 
 
-async def test_failure_is_logged_as_by_0_10_until_every_member_has_upgraded() -> None:
-    leader = Leader()
-    leader.allows.return_value = False
-    with pytest.MonkeyPatch.context() as patch:
-        # The site only adds attributes to the error. `test_rolling_upgrade` gives those to 0.10.0.
-        edits(Runner.run, "site.mark(_failure(error))", "_failure(error)").plant(patch)
-        for sequence in 1, 2:
-            leader.commit_with_key(sequence, SLOW)
-    assert [each.payload for each in leader.log[1:]] == [FAILURE_OF_0_10, REPEAT_OF_0_10]
-
-
 async def test_failure_that_0_10_has_logged_keeps_its_key_for_ever() -> None:
     leader = Leader()
     leader.append(EntryKind.COMMAND, FAILURE_OF_0_10)
@@ -371,15 +356,11 @@ async def test_parts_hold_back_snapshots_until_a_new_term_discards_them() -> Non
         ),
         (
             test_failure_leaves_its_key_unused_but_not_its_sequence_number,
-            skips(Tip._leave_key_unused),
+            edits(Tip._apply_commands, "self._leave_key_unused(effects)", "logged"),
         ),
         (
             test_failure_leaves_its_key_unused_but_not_its_sequence_number,
             edits(EffectsExecutor._apply_commands, 'self._key = b""', "pass"),
-        ),
-        (
-            test_failure_is_logged_as_by_0_10_until_every_member_has_upgraded,
-            edits(Tip._leave_key_unused, "not self._allows(PROTOCOL_0_11)", "False"),
         ),
         (
             test_failure_that_0_10_has_logged_keeps_its_key_for_ever,
