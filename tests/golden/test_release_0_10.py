@@ -68,7 +68,7 @@ async def test_node_whose_log_proves_nothing_stops_only_when_it_has_caught_up(
 def test_rebind_refuses_unpinned_log_unchanged() -> None:
     before = stored()
     (old,) = (identity for identity, *_, snapshot in before if snapshot.metadata.machine.defaults)
-    renamed = replace(old, group=old.group[::-1], machine=old.machine[::-1])
+    renamed = replace(old, group=old.group[::-1], components={**old.components, "machine": "00"})
     with pytest.raises(GroupMismatch, match=STEPS):
         rebind_store("sqlite", Path("plain"), renamed, Shop(), group=old.group.hex())
     assert stored() == before
