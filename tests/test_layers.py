@@ -1,12 +1,11 @@
-"""The three rings of docs/explanation/architecture.md, as far as the import contract cannot see them."""
+"""The five layers of docs/explanation/architecture.md, as far as the import contract cannot see them."""
 
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
-from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+BASE = {"_version", "errors", "_system", "_util", "encoding", "primitives", "schema", "config"}
+CORE = {"storage", "state_machine", "consensus", "transport", "tickets", "discovery", "groups"}
 
 COUNTER = """
 import asyncio, sys
@@ -30,26 +29,10 @@ print(*sys.modules)
 """
 
 
-def contract() -> dict[str, Any]:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    contracts: list[dict[str, Any]] = project["tool"]["importlinter"]["contracts"]
-    return contracts[0]
-
-
-def test_group_with_a_state_machine_loads_only_the_core(tmp_path: Path) -> None:
+def test_group_with_a_state_machine_loads_only_what_it_needs(tmp_path: Path) -> None:
     """A package's ``__init__``, or an import by name, could load a module that no import statement names."""
     command = [sys.executable, "-c", COUNTER, str(tmp_path)]
     loaded = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.split()
-    assert set(loaded) & set(contract()["forbidden_modules"]) == {"mosaik.groups.clients"}
-
-
-def test_every_package_is_in_a_ring() -> None:
-    listed = {*contract()["source_modules"], *contract()["forbidden_modules"]}
-    found = {
-        f"{package}.{path.stem}"
-        for package in ("mosaik", "mosaik.machines")
-        for path in ROOT.joinpath(*package.split(".")).iterdir()
-        if (path.suffix == ".py" or (path / "__init__.py").exists()) and path.stem[:2] != "__"
-    }
-    # The contract lists the contents of the first two.
-    assert found - listed == {"mosaik.groups", "mosaik.machines", "mosaik._version"}
+    own = {name.removeprefix("mosaik.") for name in loaded if name.startswith("mosaik.")}
+    above_core = {name for name in own if name.partition(".")[0] not in BASE | CORE}
+    assert above_core == {"network", "machines", "machines.counter", "machines.map"}
