@@ -1,4 +1,4 @@
-"""Value types that all layers share: ids, log positions, entries, membership and hard state.
+"""Value types that the higher layers share: ids, log positions, entries, membership and hard state.
 
 Import from the individual modules. This package imports nothing, which keeps start-up fast.
 """
