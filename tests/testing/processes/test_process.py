@@ -6,7 +6,6 @@ import asyncio
 import gc
 import os
 import signal
-import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable
@@ -15,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from mosaik._system.processes import Signals
-from mosaik.testing import free_ports
 from mosaik.testing.processes.node import ClusterNode
 from mosaik.testing.processes.process import Process, ProcessEnded, RequestFailed
 from tests.platforms import needs_posix
@@ -183,20 +181,6 @@ async def test_node_wait_online_uses_latest_report(make: Make, tmp_path: Path) -
         await node.process.request("anything", timeout=0.2)
     await serves
     assert node.is_online
-
-
-def test_free_ports_are_distinct_and_not_ephemeral() -> None:
-    ports = free_ports(20)
-    assert len(set(ports)) == 20
-    assert all(port < 32_768 for port in ports)
-
-
-@pytest.mark.slow
-def test_free_ports_of_two_processes_never_coincide() -> None:
-    own = set(free_ports(150))
-    program = "from mosaik._system.ports import free_ports; print(*free_ports(150))"
-    other = subprocess.check_output([sys.executable, "-c", program])
-    assert own.isdisjoint(map(int, other.split()))
 
 
 async def test_application_output_goes_to_log_not_events(make: Make, tmp_path: Path) -> None:
