@@ -58,6 +58,13 @@ _CONTAINERS: Final[tuple[Any, ...]] = (tuple, frozenset, *FROZEN_DICTS)
 ANY_VALUE: Final = object()
 #: The most layouts that one `Classes` remembers. Each takes about as many bytes as its names.
 _MAX_LAYOUTS: Final = 1024
+#: The modules with public records that have moved since mosaik 0.11.0. Saved values keep the earlier names.
+_SAVED_MODULES: Final = {
+    "mosaik.encoding.records": "mosaik.primitives.encoding.records",
+    "mosaik.state_machine.protocol.context": "mosaik.machines.protocol.context",
+    "mosaik.state_machine.protocol.events": "mosaik.machines.protocol.events",
+    "mosaik.state_machine.values.unknown": "mosaik.machines.values.unknown",
+}
 
 
 def classes_within(of: Any, retired_by: int = 0) -> Iterable[tuple[str, Any, Any]]:
@@ -445,7 +452,8 @@ def name_of(cls: Any) -> str:
 
 
 def _module_of(cls: Any) -> str:
-    return f"{cls.__module__}.{cls.__qualname__}"
+    module = _SAVED_MODULES.get(cls.__module__, cls.__module__)
+    return f"{module}.{cls.__qualname__}"
 
 
 def _field_names(cls: Any, since: int = sys.maxsize) -> Names:
