@@ -65,6 +65,7 @@ BARRIER: Final = ((_ROWS, "[]"), (f"{_ROWS}:<this data needs mosaik 0.12>", "{}"
 _FINGERPRINT: Final = re.compile(r"[0-9a-f]{16}|")
 _SYNONYMS: Final[dict[str, str]] = {
     "NoneType": "None",
+    "Cursor": "record",
     VARIADIC_TUPLE: "tuple",
     ClassKind.FLAG: "enum",
     **dict.fromkeys((*DICT_KINDS, ClassKind.TYPED_DICT), "dict"),
@@ -99,7 +100,7 @@ def lift(record: MachineRecord, code: StateSchema) -> Recorded:
     contents = Recorded(defaults=defaults, revision=int(items.get(_REVISION, 0)))
     if _ROWS not in items:
         return contents
-    lifter = _Lifter(items, code)
+    lifter = _Lifter(items, code, record.version)
     return replace(contents, schema=lifter.schema(), history=lifter.history())
 
 
@@ -114,6 +115,11 @@ def with_defaults(record: MachineRecord, defaults: EncodedDefaults) -> MachineRe
             values |= {f"{_FIELD}{qualified}.{name}": each for name, each in fields.items()}
     items = dict(record.defaults) | {key: b64encode(each).decode() for key, each in values.items()}
     return replace(record, defaults=tuple(sorted(items.items())))
+
+
+def fingerprinted_attributes(record: MachineRecord) -> list[str]:
+    """Name the attributes of a record that does not list them, as far as they have a default."""
+    return [key for key, _ in record.defaults if key.isidentifier()]
 
 
 def fingerprints(record: MachineRecord) -> Iterator[tuple[str, str, str]]:
@@ -147,7 +153,7 @@ def _classes(items: dict[str, str]) -> dict[str, dict[str, str]]:
 class _Lifter:
     """Follows the types of the code along the recorded paths, such as ``orders[value](Shipped).at``."""
 
-    def __init__(self, items: dict[str, str], code: StateSchema) -> None:
+    def __init__(self, items: dict[str, str], code: StateSchema, version: int) -> None:
         self._items = items
         self._code = code
         self._forms = {
@@ -156,7 +162,7 @@ class _Lifter:
             if path.startswith(_FORM)
         }
         self._classes = {tag: self._class(tag, parts) for tag, parts in _classes(items).items()}
-        for tag, cls in code.without_retired().classes.items():
+        for tag, cls in code.without_retired(version).classes.items():
             if cls.kind is ClassKind.TYPED_DICT:  # Those were not listed.
                 self._classes.setdefault(tag, replace(cls, fields=dict(cls.fields)))
 
@@ -175,9 +181,14 @@ class _Lifter:
     def _class(self, tag: str, parts: dict[str, str]) -> Class:
         own = self._code.classes.get(tag, Class(ClassKind.RECORD))
         has_values = not all(map(_FINGERPRINT.fullmatch, parts.values()))
-        if has_values or (own.members and all(parts.values())):
+        has_numbers = any(
+            self._kinds(f"{_ENUM_NUMBER}{tag}.{name}") == [it] for name, it in parts.items()
+        )
+        if has_values or has_numbers or (own.members and all(parts.values())):
+            # A value that is no scalar is listed as the name of the first member that has it.
             members = {
-                name: Member("" if it in (name, "None") else it) for name, it in parts.items()
+                name: Member("" if it in parts or it == "None" else it)
+                for name, it in parts.items()
             }
             return replace(own if own.members else Class(ClassKind.ENUM), members=members)
         if own.kind is not ClassKind.RECORD and parts:
@@ -186,7 +197,8 @@ class _Lifter:
         return replace(
             own,
             fields={name: Field(own.fields.get(name, Field()).type) for name in parts},
-            has_room=bool(form) or (own.has_room and not (own.private or own.has_extra)),
+            has_room=bool(form and own.kind is ClassKind.RECORD)
+            or (own.has_room and not (own.private or own.has_extra)),
             has_extra="+extra" in form,
             private=[name for name in own.private if name in form],
         )
@@ -240,7 +252,11 @@ class _Lifter:
             it for it in own if self._kind(it) not in added and tag_of(it) in ("", *self._classes)
         ]
         removed = (kinds & _COMPARABLE) - set(map(self._kind, kept))
-        return union_of([*(self._within(each, path) for each in kept), *removed] or kinds)
+        # The items of `list[A] | set[B]` share a path, so it describes neither.
+        steps = [step for each in kept if isinstance(each, Container) for step in steps_of(each)]
+        if len(steps) == len(set(steps)):
+            kept = [self._within(each, path) for each in kept]
+        return union_of([*kept, *removed] or kinds)
 
     def _within(self, each: Alternative, path: str) -> Alternative:
         if isinstance(each, Container):

@@ -14,7 +14,7 @@ from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.model import StateSchema, spell
+from mosaik.schema.flat import fingerprinted_attributes
 from mosaik.schema.recorded import read_record
 from mosaik.state.values import NoValue, StandIns
 
@@ -26,23 +26,26 @@ def unknown_attribute(name: object, known: Iterable[str]) -> ConfigError:
 
 
 class Attributes:
-    """Decodes `rows` while one record is in force."""
+    """Decodes `rows` while one record is in force. Its methods take stored names."""
 
     def __init__(self, rows: Rows, record: MachineRecord) -> None:
         self.rows: Final = rows
         recorded = read_record(record)
-        attributes = (recorded.schema or StateSchema()).without_retired().attributes
-        self.types: Final = {name: spell(each.type) for name, each in attributes.items()}
-        self._declared = {*(attributes or recorded.defaults.attributes)}
         self.classes: Final = StandIns(record)
+        self.label: Final = self.classes.attribute_label
+        self._declared = {*self.classes.schema.attributes}
+        if recorded.schema is None:
+            self._declared = {*recorded.defaults.attributes, *fingerprinted_attributes(record)}
         self._codec = CellCodec(self.classes)
         self._defaults: dict[str, Rows] = {}
         for name, encoded in recorded.defaults.attributes.items():
             self._defaults[name] = Rows()
             self._defaults[name].apply(decode_effects(encoded).changes)
 
-    def names(self) -> list[str]:
-        return sorted(filter(str.isidentifier, {*self._declared, *self.rows.heads}))
+    def names(self) -> dict[str, str]:
+        """Return the stored name of each attribute by its name in the code, sorted."""
+        stored = filter(str.isidentifier, {*self._declared, *self.rows.heads})
+        return dict(sorted((self.label(name), name) for name in stored))
 
     def rows_of(self, name: str) -> Rows:
         """Return the rows that hold an attribute now: the state's, or those of its default."""

@@ -36,9 +36,9 @@ class RowChange(msgspec.Struct, frozen=True):
         time: The entry's log time.
         caller: The name of the caller's credential. None for a timer, a task or a holder of the group key.
         command: The command's name, or "@migration" for `migrate` and `on_new_cluster`.
-        arguments: Its arguments by name, in the plain types of MessagePack. Secrets are masked.
+        arguments: Its arguments by stored name, in the plain types of MessagePack. Secrets are masked.
         timer: The key of the timer that ran the command, if one did.
-        attribute: The attribute's name.
+        attribute: The attribute's name at that entry.
         key: The row's key. For a deque, it is the element's position at that time.
         before: The earlier value, or a `NoValue`.
         after: The new value, or a `NoValue`.
@@ -111,9 +111,11 @@ def apply_and_compare(
         replay.apply(entry, effects)
     after = [_Side(replay.attributes, name, touched[name]) for name in names]
     moment = replay.moment
+    declared = replay.attributes.classes.schema.attributes
+    labels = [(replay.attributes if it in declared else old).label(it) for it in names]
     return (
         RowChange(moment.index, moment.time, *cause, name, *difference)
-        for name, one, other in zip(names, before, after, strict=True)
+        for name, one, other in zip(labels, before, after, strict=True)
         for difference in _compare(one, other, key)
     )
 

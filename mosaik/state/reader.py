@@ -13,10 +13,12 @@ from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
+from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.encryption import EncryptionKey, keys_in_use, using_keys
-from mosaik.primitives.entry import Entry, EntryKind
+from mosaik.primitives.entry import Entry
 from mosaik.primitives.ids import Digest
-from mosaik.state.attributes import unknown_attribute
+from mosaik.primitives.machine_record import machine_record_of
+from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.changes import RowChange, apply_and_compare
 from mosaik.state.replay import Replay, effects_of, no_rows_error
 from mosaik.state.state import State
@@ -103,7 +105,7 @@ class StateReader:
         """Yield each change of an attribute's rows, oldest first.
 
         Args:
-            attribute: The name of an attribute, which may have been retired since.
+            attribute: The name of an attribute, which may have been renamed or retired since.
             key: Only the row with this key, as for `State.rows`. While the attribute is one row, all
                 its changes are yielded.
 
@@ -112,14 +114,21 @@ class StateReader:
             GroupMismatch: The group's state machine is no `Machine`.
         """
         replay = self._restore()
-        known = {*replay.attributes.names()}
+        known = self._names_from(replay)
+        if attribute not in (*known, *known.values()):
+            raise unknown_attribute(attribute, known) if known else no_rows_error()
         with closing(self._entries(replay)) as entries:
             for entry in entries:
-                yield from apply_and_compare(replay, entry, attribute, key)
-                if entry.kind is not EntryKind.COMMAND:
-                    known.update(replay.attributes.names())
-        if attribute not in known:
-            raise unknown_attribute(attribute, known) if known else no_rows_error()
+                yield from apply_and_compare(replay, entry, known.get(attribute, attribute), key)
+
+    def _names_from(self, replay: Replay) -> dict[str, str]:
+        """Return the stored name for each name that an attribute has had. The last use of a name counts."""
+        names = replay.attributes.names()
+        with closing(read_runs(self._path, self._log)) as runs:
+            for entry in chain.from_iterable(self._decrypted(runs)):
+                if entry.index > replay.moment.index and (record := machine_record_of(entry)):
+                    names |= Attributes(Rows(), record).names()
+        return names
 
     def _restore(self) -> Replay:
         chunks = read_snapshot_chunks(self._path, self._log)

@@ -8,6 +8,7 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.state.attributes import Attributes, unknown_attribute
+from mosaik.state.labels import describe_types
 from mosaik.state.text import key_matcher
 from mosaik.state.values import NoValue
 from mosaik.storage.backup.point import Moment
@@ -18,7 +19,8 @@ class AttributeReport(msgspec.Struct, frozen=True):
 
     Attributes:
         name: The attribute's name.
-        type: The kind of its declared type, such as "dict" or "record". Empty if the log lacks it.
+        type: Its declared type, such as "dict[str, Order]". A record of mosaik 0.11 has only the kind,
+            such as "dict" or "record". Empty if the log lacks it.
         rows: The number of rows that `State.rows` yields.
         size: The approximate bytes of its encoded keys and values. A default takes none.
     """
@@ -32,7 +34,8 @@ class AttributeReport(msgspec.Struct, frozen=True):
 class State:
     """The state of a `Machine` after one entry, from `StateReader.state` or `Operator.state`.
 
-    It holds all rows in memory in their encoded form, as a member does, and never changes.
+    It holds all rows in memory in their encoded form, as a member does, and never changes. Attributes,
+    classes, fields and members have the names of the code that was in force at that entry.
 
     Attributes:
         index: The index of that entry.
@@ -48,17 +51,16 @@ class State:
 
     def attributes(self) -> list[AttributeReport]:
         """Return the attributes with their sizes, sorted by name."""
-        types = self._attributes.types
+        types = describe_types(self._attributes.classes.schema)
         return [
-            AttributeReport(name, types.get(name, ""), self.count(name), self._size(name))
-            for name in self._attributes.names()
+            AttributeReport(label, types.get(name, ""), self.count(label), self._size(name))
+            for label, name in self._attributes.names().items()
         ]
 
     def count(self, attribute: str) -> int:
         """Return the number of an attribute's rows. It raises as `rows` does."""
-        if (
-            collection := self._attributes.rows_of(attribute).collections.get(attribute)
-        ) is not None:
+        name = self._stored_name(attribute)
+        if (collection := self._attributes.rows_of(name).collections.get(name)) is not None:
             return collection.count
         return len([*self.rows(attribute)])
 
@@ -69,22 +71,26 @@ class State:
         one row has the key None. A `Record` or an `EnumMember` stands for a class of the application.
 
         Args:
-            attribute: The attribute's name.
+            attribute: The attribute's name, or its stored name.
             key: Search all rows for this key, which may also be the text that `mosaik state show` prints.
 
         Raises:
             ConfigError: The machine has no such attribute, or a key is given and the attribute is one row.
         """
-        attributes = self._attributes
-        if attribute not in attributes.names():
-            raise unknown_attribute(attribute, attributes.names())
-        if (value := attributes.whole(attribute)) is NoValue.ABSENT:
-            return self._elements(attribute, key)
+        name = self._stored_name(attribute)
+        if (value := self._attributes.whole(name)) is NoValue.ABSENT:
+            return self._elements(name, key)
         if key is not ... and value is not NoValue.DEFAULT:
             raise ConfigError(
                 f"{attribute} is stored as one row; leave out the key to see it whole"
             )
         return iter([(None, value)])
+
+    def _stored_name(self, attribute: str) -> str:
+        names = self._attributes.names()
+        if attribute not in (*names, *names.values()):
+            raise unknown_attribute(attribute, names)
+        return names.get(attribute, attribute)
 
     def _elements(self, attribute: str, wanted: Any) -> Iterator[tuple[Any, Any]]:
         decode, matches = self._attributes.decoder(attribute), key_matcher(wanted)

@@ -66,7 +66,7 @@ async def test_state_reads_an_encrypted_group_and_its_backup_only_with_the_key(
         for source in (running, "--from backup"):
             assert "--encryption-key-file" in await run(f"state show {source}", 1)
             options = f"{source} --encryption-key-file data.key"
-            assert "sold       dict  1 " in await run(f"state show {options}")
+            assert "sold       dict[str, Ticket]  1 " in await run(f"state show {options}")
             assert (
                 await run(f"state show sold --at {sold} {options}") == f"KEY  VALUE\nA1   {ANN}\n"
             )

@@ -11,9 +11,11 @@ from unittest.mock import Mock, patch
 from mosaik import Machine, command
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.replication.code import RowsCode
+from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives import machine_record
-from mosaik.primitives.machine_record import machine_record_codec
+from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
 from mosaik.state import NoValue, StateReader
+from mosaik.state.attributes import Attributes
 from mosaik.state.text import to_json
 from tests.groups.runtime.snapshots.harness import running
 
@@ -68,16 +70,20 @@ async def test_state_and_history_show_each_default_that_can_be_recorded(tmp_path
     assert changes(reader, "stock") == [("hay", 5, 4), ("hay", 4, 5)]
 
 
-async def test_record_without_the_defaults_is_of_the_same_code(tmp_path: Path) -> None:
+async def test_default_that_the_record_lacks_is_shown_from_its_row(tmp_path: Path) -> None:
     earlier = kind_of(Shop()).code.record(1)
     with patch.multiple(
         RowsCode,
         successor=Mock(return_value=earlier),
         amended=Mock(side_effect=copy),
-        is_unpinned=Mock(return_value=False),
     ):
         reader = await backed_up(tmp_path)
-    assert changes(reader, "limit")[0] == (None, NoValue.DEFAULT, 99)
+    assert changes(reader, "limit")[0] == (None, 100, 99)
+
+
+def test_attribute_of_which_a_record_has_only_a_fingerprint_is_listed() -> None:
+    attributes = Attributes(Rows(), MachineRecord(defaults=(("limit", "0" * 16),)))
+    assert attributes.whole(*attributes.names()) is NoValue.DEFAULT
 
 
 def test_defaults_never_take_a_record_over_its_limit() -> None:

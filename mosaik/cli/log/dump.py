@@ -271,7 +271,7 @@ def _outcome(payload: bytes, classes: StandIns) -> dict[str, Any]:
     try:
         effects = decode_effects(encoded)
         result = _describe_result(effects, classes)
-        attributes = [*touched_by(effects)]
+        attributes = [*map(classes.attribute_label, touched_by(effects))]
     except (msgspec.MsgspecError, RecursionError, AttributeError, LookupError, TypeError) as error:
         raise ValueError(f"cannot decode the effects: {error}") from error
     return {
