@@ -173,7 +173,8 @@ def _require_same_kind(
     if (first := log.get(log.hard_state.first_command)) is not None:
         has_effects = split_effects(first.payload)[0] is not None
     elif log.snapshot is not None:
-        has_effects = bool(log.snapshot.metadata.machine.defaults)  # of a Machine's attributes
+        record = log.snapshot.metadata.machine
+        has_effects = has_rows(record) or bool(record.defaults)
     else:
         return
     if has_effects != (runner_of(machine) is not None):

@@ -54,6 +54,11 @@ def machine_record_of(entry: Entry[Any]) -> MachineRecord | None:
     return None
 
 
+def has_room(record: MachineRecord) -> bool:
+    """Return True if a record stays within its limit with any protocol version."""
+    return len(msgspec.msgpack.encode(with_protocol(record, 0xFFFF))) <= MAX_RECORD_BYTES
+
+
 def with_protocol(record: MachineRecord, protocol: int) -> MachineRecord:
     """Add that every member speaks a version of the bond protocol."""
     if protocol == protocol_of(record):

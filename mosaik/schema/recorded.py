@@ -38,6 +38,11 @@ def is_pinned(record: MachineRecord) -> bool:
     return is_typed(record) or flat.is_pinned(record)
 
 
+def is_conversion(previous: MachineRecord, record: MachineRecord) -> bool:
+    """Return True if a record ends the way back to mosaik 0.11."""
+    return is_typed(record) and flat.is_pinned(previous)
+
+
 def read_record(record: MachineRecord, code: StateSchema | None = None) -> Recorded:
     """Return the contents, which are shared. `code` supplies what a record of mosaik 0.11 does not say."""
     document = dict(record.types).get(_DOCUMENT)

@@ -35,7 +35,7 @@ from enum import StrEnum
 from typing import Annotated
 from uuid import UUID, uuid4
 from pydantic import BaseModel, SecretStr
-from mosaik import IndexOf, Machine, Retired, Since, Table, command, query
+from mosaik import IndexOf, Machine, Retired, Since, StoredAs, Table, command, query
 
 class Kind(StrEnum):
     PLAIN = "plain"
@@ -69,46 +69,52 @@ NO_FAX = {'    fax: str = ""\n': ""}
 #: Each edit, and the start of a line that `check` prints for it.
 EDITS: dict[str, tuple[dict[str, str], str]] = {
     "nothing": ({}, "no changes"),
-    "command": (REFUND, "addition    command Shop.refund"),
+    "command": (REFUND, "addition      command Shop.refund"),
     "index": (
         {"= {}": '= {}\n    by: Annotated[Table[str, str], IndexOf("orders", "fax", unique=True)]'},
-        "addition    index Shop.by (ends the way back)",
+        "addition      index Shop.by (ends the way back)",
     ),
-    "argument": ({"= 1)": "= 1, rush: bool = False)"}, "addition    argument Shop.put(rush)"),
+    "argument": ({"= 1)": "= 1, rush: bool = False)"}, "addition      argument Shop.put(rush)"),
     "request": (
         {"name: str": "name: str\n    n: int = 0"},
-        "addition    field Shop.put(request.n)",
+        "addition      field Shop.put(request.n)",
     ),
-    "field": (NOTE, "addition    field Order.note (ends the way back)"),
-    "attribute": ({"= 10": "= 10\n    puts: int = 0"}, "addition    attribute Shop.puts"),
-    "member": ({'"rare"': '"rare"\n    GIFT = "gift"'}, "addition    member Kind.GIFT"),
-    "default": ({"= 10": "= 20"}, "free        default of Shop.limit: 10 -> 20 (new groups only)"),
-    "rename": ({"def put": "def add"}, "free        command Shop.put was removed or renamed. Call"),
+    "field": (NOTE, "addition      field Order.note (ends the way back)"),
+    "attribute": ({"= 10": "= 10\n    puts: int = 0"}, "addition      attribute Shop.puts"),
+    "member": ({'"rare"': '"rare"\n    GIFT = "gift"'}, "addition      member Kind.GIFT"),
+    "default": (
+        {"= 10": "= 20"},
+        "free          default of Shop.limit: 10 -> 20 (new groups only)",
+    ),
+    "rename": (
+        {"def put": "def add"},
+        "free          command Shop.put was removed or renamed. Call",
+    ),
     "class": (
         {"Order": "Sale"},
-        "free        class Order was renamed to Sale. Clients with the old code read it as Unknown",
+        "free          class Order was renamed to Sale. Clients with the other name read it as Unknown",
     ),
-    "version": (V2 | {"fax: str": "fax: Annotated[str, Retired(2)]"}, "addition    version 2"),
+    "version": (V2 | {"fax: str": "fax: Annotated[str, Retired(2)]"}, "addition      version 2"),
     "since": (
         V2 | {'"EUR"': '"EUR"\n    note: Annotated[str, Since(2)] = ""'},
-        "addition    field Order.note",
+        "addition      field Order.note",
     ),
-    "removed field": (NO_FAX, "needs mark  field Order.fax was removed"),
-    "removed with version": (V2 | NO_FAX, "needs mark  field Order.fax was removed"),
-    "removed attribute": ({"    limit: int = 10\n": ""}, "needs mark  attribute Shop.limit"),
-    "removed member": ({'    RARE = "rare"\n': ""}, "needs mark  member Kind.RARE"),
-    "retyped": ({"limit: int = 10": 'limit: str = ""'}, "needs mark  the type of Shop.limit"),
+    "removed field": (NO_FAX, "needs mark    field Order.fax was removed"),
+    "removed with version": (V2 | NO_FAX, "needs mark    field Order.fax was removed"),
+    "removed attribute": ({"    limit: int = 10\n": ""}, "if data fits  attribute Shop.limit"),
+    "removed member": ({'    RARE = "rare"\n': ""}, "if data fits  member Kind.RARE"),
+    "retyped": ({"limit: int = 10": 'limit: str = ""'}, "needs mark    the type of Shop.limit"),
     "optional": (
         {"name: str": "name: str | None"},
-        "addition    None in the type of field Shop.put(request.name)",
+        "addition      None in the type of field Shop.put(request.name)",
     ),
     "required": (
         {"count: int = 1": "who: str, count: int = 1"},
-        "needs mark  argument Shop.put(who)",
+        "needs mark    argument Shop.put(who)",
     ),
     "varies": (
         {'"EUR"': '"EUR"\n    id: UUID = field(default_factory=uuid4)'},
-        "needs mark  field Order.id was added",
+        "needs mark    field Order.id was added",
     ),
 }
 PLAIN = """
@@ -217,7 +223,7 @@ async def test_file_and_group_predict_whether_a_node_starts(project: Project, na
     refusal = await project.refusal()
     assert status == bool(refusal) == line.startswith("needs mark")
     for each in text.splitlines():
-        assert not each.startswith("needs mark") or each[12:] in refusal
+        assert not each.startswith("needs mark") or each[14:] in refusal
 
 
 async def test_check_against_a_file_lists_defaults_and_queries_as_free(project: Project) -> None:
@@ -225,17 +231,20 @@ async def test_check_against_a_file_lists_defaults_and_queries_as_free(project: 
     project.edit({'"EUR"': '"USD"', "= 1)": "= 2)", 'of: str = ""': "of: int"})
     assert await project.check() == (
         0,
-        "free        argument Shop.size(of) was changed from str to int. Callers with the old code "
+        "free          argument Shop.size(of) was changed from str to int. Callers with the old code "
         "may fail\n"
-        'free        default of Order.currency: "EUR" -> "USD" (new values only)\n'
-        "free        default of Shop.put(count): 1 -> 2 (new calls only)\n",
+        'free          default of Order.currency: "EUR" -> "USD" (new values only)\n'
+        "free          default of Shop.put(count): 1 -> 2 (new calls only)\n",
     )
     project.edit({'of: str = ""': 'of: str = "", n: int = 0'})
     status, text = await project.check("--against shop.json --json")
     change = {"verdict": "addition", "text": "argument Shop.size(n)"}
     assert (status, json.loads(text)) == (
         0,
-        {"deployable": True, "changes": [change | {"advice": "", "ends_rollback": False}]},
+        {
+            "deployable": True,
+            "changes": [change | {"advice": "", "ends_rollback": False, "subject": ""}],
+        },
     )
 
 
@@ -282,19 +291,70 @@ async def test_check_refuses_a_removed_command_while_a_timer_holds_it(project: P
         await group.execute(plan)
         status, text = await project.check("")
     assert status == 1
-    assert "needs mark  command Shop.expire was removed or renamed, but the timer 'nightly'" in text
+    assert (
+        "needs mark    command Shop.expire was removed or renamed, but the timer 'nightly'" in text
+    )
     assert "free" not in text
     assert "the timer 'nightly'" in await project.refusal()
 
 
-async def test_check_does_not_advise_a_migration_for_a_narrowed_type(project: Project) -> None:
+async def test_check_says_that_a_narrower_type_depends_on_the_data(project: Project) -> None:
     project.edit({"fax: str": "fax: str | None"})
     await project.dump()
-    project.edit(V2)
-    status, text = await project.check()
-    assert status == 1
-    assert "changed from None | str to str" in text
-    assert "even after a migration" in text
+    project.edit({})
+    status, text = await project.check("--against shop.json --json")
+    (change,) = json.loads(text)["changes"]
+    assert (status, change["verdict"]) == (0, "if data fits")
+    assert change["subject"] == "None in the type of Order.fax"
+
+
+async def test_check_refuses_a_removed_attribute_once_it_has_data(project: Project) -> None:
+    async with project.node() as group:
+        put = project.module.Shop.put(project.module.Request(name="a"))
+        project.edit({"    orders: dict[str, Order] = {}\n": ""})
+        assert (await project.check(""))[0] == 0
+        await group.execute(put)
+        status, text = await project.check("")
+    verdict, _, refusal = text.splitlines()[-1].partition("    ")
+    assert (status, verdict) == (1, "needs mark")
+    assert refusal in await project.refusal()
+
+
+async def test_dump_has_one_line_for_each_field(project: Project) -> None:
+    assert '  "fax": {"type": ["str"]},\n' in (await project.run("schema dump shop:Shop"))[1]
+
+
+async def test_state_and_log_have_the_names_of_the_code_in_force(project: Project) -> None:
+    index = {
+        "= {}": '= {}\n    by: Annotated[Table[tuple[str, str], str], IndexOf("orders", "fax")]'
+    }
+    project.edit(index)
+    async with project.node() as group:
+        await group.execute(project.module.Shop.put(project.module.Request(name="a")))
+    renames = {"Order": "Sale", "Kind": "Sort", "PLAIN": "USUAL", "orders": "sales", "fax": "phone"}
+    marks = {
+        "phone: str": 'phone: Annotated[str, StoredAs("fax")]',
+        "dict[str, Sale]": 'Annotated[dict[str, Sale], StoredAs("orders")]',
+        "(StrEnum):": '(StrEnum):\n    __tag__ = "Kind"\n    __stored_as__ = {"USUAL": "PLAIN"}',
+    }
+    project.edit(index | renames | marks)
+    old = '{"@": "Order", "kind": "PLAIN", "fax": "", "currency": "EUR"}'
+    new = '{"@": "Sale", "kind": "USUAL", "phone": "", "currency": "EUR"}'
+    async with project.node(auto_upgrade=False) as group:
+        assert old in (await project.run("state show orders"))[1]
+        await group.upgrade()
+        await group.execute(project.module.Shop.put(project.module.Request(name="b")))
+        _, text = await project.run("state show")
+        assert re.search(r"sales +dict\[str, Sale\] +2 ", text), text
+        assert "IndexOf('sales', 'phone')" in text
+        for name in ("sales", "orders"):
+            assert (await project.run(f"state show {name}"))[1].count(new) == 2
+            _, text = await project.run(f"state history {name}")
+            assert (text.count(old), text.count(new)) == (1, 1)
+    _, text = await project.run("log dump sqlite --data-dir data --json")
+    last = json.loads(text.splitlines()[-1])
+    assert {*last["outcome"]["attributes"]} == {"by", "sales"}
+    assert {each["attribute"] for each in last["changes"]} == {"by", "sales"}
 
 
 async def test_check_says_that_a_member_is_too_old_for_it(
@@ -317,13 +377,17 @@ async def test_check_says_that_a_member_is_too_old_for_it(
         (None, "[" * 100_000, "is no schema file"),
         (None, '{"openapi": "3.1"}', "mosaik_schema"),
         (None, " " * (MAX_FILE_BYTES + 1), "more than 8 MiB"),
-        ('"mosaik_schema": 1', '"mosaik_schema": 2', "has format 2"),
+        ('"mosaik_schema": 2', '"mosaik_schema": 3', "has format 3"),
+        ('"mosaik_schema": 2', '"mosaik_schema": 1, "types": {}', "To renew it"),
         ('"version": 1', '"version": 0', "$.version"),
         ('"signature": "', '"signature": "x', "is no schema file"),
         ('"put.count": "int"', '"put.count": "int, default zz"', "is no schema file"),
-        ('"limit": "int"', '"#": "7"', "is no schema file"),
+        ('"kind": "record"', '"kind": "record", "new": 1', "unknown field `new`"),
+        ('"name": "dict"', '"name": "heap"', "no container 'heap'"),
+        ('"name": "dict"', '"name": "list"', "no container 'list' has 2"),
+        ('"name": "Order"', '"name": "Sale"', "'Sale' is not described"),
     ],
-    ids=range(9),
+    ids=range(13),
 )
 async def test_check_refuses_a_bad_file_with_a_remedy(
     project: Project, before: str | None, after: str, problem: str
@@ -386,9 +450,9 @@ async def test_additions_are_shown_while_pending_and_once_recorded(
         report = await group.inspect()
         assert (report.pending_changes, report.pending_reason) == ((), "")
         assert '"note": "none"' in (await project.run("state show orders"))[1]
-    assert "adds command refund, Order.note" in caplog.text
+    assert "adds command refund, field Order.note" in caplog.text
     _, text = await project.run("log dump sqlite --data-dir data")
-    assert re.search(r"schema revision 1\n +adds command refund, Order.note\n", text), text
+    assert re.search(r"schema revision 1\n +adds command refund, field Order.note\n", text), text
     assert "records the default of Order.note" in text
 
 

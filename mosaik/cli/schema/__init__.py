@@ -23,7 +23,7 @@ from mosaik.state_machine.protocol.factory import create_machine
 
 #: The status if nothing could be compared. It is that of a usage error, because 1 is a verdict.
 _NOT_COMPARED: Final = 2
-_VERDICT_WIDTH: Final = 12
+_VERDICT_WIDTH: Final = max(map(len, Verdict)) + 2
 
 _machine_argument: Final = click.argument("machine", metavar="MODULE:CLASS")
 
@@ -61,8 +61,9 @@ def dump(machine: str) -> None:
 def check(machine: str, against: Path | None, as_json: bool, **connection: Any) -> int:
     """List how the code differs from a schema file, or from the running group.
 
-    A change is free, an addition that can be used once every member has it, or needs a mark, without which
-    a node refuses the code. Only a file has the queries, and only a group has timers and pending tasks.
+    A change is free, an addition that can be used once every member has it, possible if the stored data fits,
+    or needs a mark, without which a node refuses the code. Only a file has the queries, and only a group has
+    timers, pending tasks and attributes with data. No stored value is read.
 
     Exits with status 0 if the code can be deployed, 1 if not, and another if nothing could be compared.
     """

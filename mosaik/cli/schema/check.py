@@ -9,11 +9,12 @@ from mosaik.cli.schema.file import SchemaFile, describe_machine, query_schema
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.primitives.machine_record import MachineRecord, Schema
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
-from mosaik.schema.change import SchemaChange, Verdict, needs_mark
+from mosaik.schema.change import SchemaChange, Verdict, describe_refusals, needs_mark
 
 #: What an edited default applies to.
 _SCOPES: Final = {
@@ -33,7 +34,8 @@ def compare_with_file(kind: MachineKind, file: SchemaFile) -> list[SchemaChange]
     changes = _compare(kind, record, earlier)
     if file.version <= kind.code.version:
         changes += _compare_queries(kind, file)
-        changes += _edited_defaults(file, describe_machine(kind), changes)
+    if not describe_refusals(changes):  # Otherwise a default may differ only because its type does.
+        changes += _edited_defaults(file, describe_machine(kind))
     return _by_verdict(changes)
 
 
@@ -42,12 +44,31 @@ def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[Sche
     if other := _other_machine(kind, recorded.record, f"the group's {recorded.machine}"):
         return [other]
     changes = _compare(kind, recorded.record, recorded.earlier)
+    refusals = dict(_refuse_undeclared(kind, recorded))
     for name, holder in sorted(recorded.holders.items()):
         call = describe_call("command", type(kind.machine).__name__, name)
-        removal = f"{call} was removed or renamed"
-        refusal = _refuse_removal(removal, name, holder)
-        changes = [*(each for each in changes if each.text != removal), refusal]
+        refusals[call] = _refuse_removal(f"{call} was removed or renamed", name, holder)
+    for at, change in enumerate(changes):
+        if change.subject in refusals and change.verdict is not Verdict.NEEDS_MARK:
+            changes[at] = refusals[change.subject]._replace(subject=change.subject)
     return _by_verdict(changes)
+
+
+def _refuse_undeclared(
+    kind: MachineKind, recorded: RecordedSchema
+) -> Iterator[tuple[str, SchemaChange]]:
+    """Yield the subject and the refusal of each attribute that has data, and that the code lacks."""
+    if (runner := runner_of(kind.machine)) is None or recorded.record.version > kind.code.version:
+        return
+    schema = runner.definition.row_schema(recorded.record)
+    for name, attribute in schema.stored.attributes.items():
+        if (
+            name in recorded.stored
+            and name not in schema.code.attributes
+            and attribute.index is None
+        ):
+            subject = f"attribute {type(kind.machine).__name__}.{attribute.label or name}"
+            yield subject, needs_mark(describe_undeclared(name), "")
 
 
 def _refuse_removal(removal: str, name: str, holder: str) -> SchemaChange:
@@ -102,23 +123,20 @@ def _compare_queries(kind: MachineKind, file: SchemaFile) -> Iterator[SchemaChan
     defaults = call_defaults(definition.query_type, version, own.keys() - file.queries.keys())
     name = type(kind.machine).__name__
     for change in compare_calls(name, file.queries, own, defaults, file.version, kind="query"):
-        if change.verdict is Verdict.NEEDS_MARK:
-            yield SchemaChange(Verdict.FREE, change.text, "Callers with the old code may fail")
+        if change.verdict in (Verdict.NARROWING, Verdict.NEEDS_MARK):
+            yield change._replace(verdict=Verdict.FREE, advice="Callers with the old code may fail")
         else:
             yield change._replace(ends_rollback=False)
 
 
-def _edited_defaults(
-    file: SchemaFile, own: SchemaFile, listed: list[SchemaChange]
-) -> list[SchemaChange]:
+def _edited_defaults(file: SchemaFile, own: SchemaFile) -> list[SchemaChange]:
     changes: list[SchemaChange] = []
-    refused = [each.text for each in listed if each.verdict is Verdict.NEEDS_MARK]
     for group, scope in _SCOPES.items():
         before, after = file.defaults.get(group, {}), own.defaults.get(group, {})
         for key in sorted(before.keys() & after.keys()):
             name = key if group in (FIELDS, TASK_ARGUMENTS) else f"{own.machine}.{key}"
             old, new = (json.dumps(each[key], ensure_ascii=False) for each in (before, after))
-            if old != new and not any(f" {name} " in text for text in refused):
+            if old != new:
                 text = f"default of {name}: {old} -> {new} (new {scope} only)"
                 changes.append(SchemaChange(Verdict.FREE, text))
     return changes

@@ -38,8 +38,8 @@ def describe_defaults(definition: Definition, record: MachineRecord) -> dict[str
     state = definition.state
     schema = definition.row_schema(record)
     attributes = {
-        name: _describe(state.classes_for(None), state.attributes[name].default)
-        for name in schema.stored.attributes
+        each.label or name: _describe(state.classes_for(None), state.attributes[name].default)
+        for name, each in schema.stored.attributes.items()
     }
     fields = {
         f"{cls.__name__}.{field.name}": _describe_field(field)

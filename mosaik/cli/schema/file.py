@@ -17,19 +17,23 @@ from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.primitives.machine_record import (
-    MachineRecord,
-    MachineVersion,
-)
+from mosaik.primitives.machine_record import MachineRecord, MachineVersion
 from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.schema.calls.tree import tree_of
 from mosaik.schema.contents import Recorded
-from mosaik.schema.model import StateSchema
+from mosaik.schema.model import Container, StateSchema, tag_of
 from mosaik.schema.recorded import require_well_formed, with_contents
+from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 
 FORMAT: Final = 2
 MAX_FILE_BYTES: Final = 8 << 20
 _REMEDY: Final = "Write it again from the deployed code, with `mosaik schema dump MODULE:CLASS`"
+_RENEWAL: Final = (
+    "To renew it, check out the deployed classes, and run `mosaik schema dump MODULE:CLASS` with this "
+    "release of mosaik. Or leave out --against, to check against the running group"
+)
+#: The keys of the tables whose items take one line each.
+_TABLES: Final = ("attributes", "fields", "members", "arguments", "task_arguments")
 #: Within a shape, a literal text or else what precedes the name of the call: in its tag, or in a reference.
 _BEFORE_CALL: Final = rf"""("(?:\\.|[^"\\])*")|(^record with {NAME_FIELD}='|same as )"""
 
@@ -114,7 +118,21 @@ def query_schema(definition: Definition, version: int) -> dict[str, str]:
 
 def format_file(described: SchemaFile) -> str:
     """Return the text of a file. It is ASCII, so that it does not depend on the locale."""
-    return json.dumps(msgspec.to_builtins(described), indent=2)
+    return _format(msgspec.to_builtins(described), "", "")
+
+
+def _format(value: Any, key: str, indent: str) -> str:
+    """Indent JSON so that an edit of an attribute, a field or a member changes one line."""
+    inner = indent + "  "
+    if key == "earlier_commands":
+        return json.dumps(value, indent=2).replace("\n", f"\n{indent}")
+    if value.__class__ is not dict or not value:
+        return json.dumps(value)
+    lines = (
+        f"{inner}{json.dumps(name)}: {json.dumps(it) if key in _TABLES else _format(it, name, inner)}"
+        for name, it in value.items()
+    )
+    return "{\n" + ",\n".join(lines) + f"\n{indent}}}"
 
 
 def read_file(path: Path) -> SchemaFile:
@@ -128,20 +146,36 @@ def read_file(path: Path) -> SchemaFile:
     try:
         # This detects UTF-16, which is what `>` writes in Windows PowerShell.
         parsed = json.loads(data)
-        if (number := msgspec.convert(parsed, _Format).mosaik_schema) != FORMAT:
+        number = msgspec.convert(parsed, _Format).mosaik_schema
+        if number == 1:
+            raise ConfigError(
+                f"{path} was written by mosaik 0.11, which described less of the code. {_RENEWAL}"
+            )
+        if number != FORMAT:
             raise ConfigError(
                 f"{path} has format {number}, but this release of mosaik reads format {FORMAT}. Use "
                 f"the release that wrote it. {_REMEDY}"
             )
         described = msgspec.convert(parsed, SchemaFile)
         require_well_formed(described.record())
-        for calls in (
-            (described.commands, described.queries, described.tasks) if described.state else ()
-        ):
-            for part in tree_of(calls).parts.values():
-                _ = part.omitted
+        if described.state is not None:
+            _require_known_types(described.state)
+            for calls in (described.commands, described.queries, described.tasks):
+                for part in tree_of(calls).parts.values():
+                    _ = part.omitted
     except ConfigError:
         raise
     except (CodecError, msgspec.MsgspecError, RecursionError, SyntaxError, ValueError) as error:
         raise ConfigError(f"{path} is no schema file: {error!s:.200}. {_REMEDY}") from None
     return described
+
+
+def _require_known_types(state: StateSchema) -> None:
+    fields = [each for cls in state.classes.values() for each in cls.fields.values()]
+    for each in state.reachable(it.type for it in (*state.attributes.values(), *fields)):
+        if (tag := tag_of(each)) and tag not in state.classes:
+            raise CodecError(f"the class {tag!r} is not described")
+        if isinstance(each, Container) and each.name != "tuple":
+            classes, count = CONTAINERS.get(each.name), len(each.arguments)
+            if classes is None or count != (2 if classes <= MAPPINGS else 1):
+                raise CodecError(f"no container {each.name!r} has {count} type arguments")

@@ -63,6 +63,9 @@ class Bond(interface.Bond):
         self.machine = machine
         #: The schema of the peer's `Machine`. It is None until that has arrived, and if the peer states none.
         self.declaration: MachineRecord | None = None
+        #: Why an upgrade has failed, as this node has last told the peer, and as the peer has told it.
+        self.announced_failure = ""
+        self.peer_failure = ""
         self._shared = shared
         shared.monitor(link, self, config)
 

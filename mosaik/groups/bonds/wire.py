@@ -280,7 +280,10 @@ class UpgradeRequest(_Message, frozen=True, tag=30):
 
 
 class UpgradeReply(_Message, frozen=True, tag=31):
-    """The leader's reply to an `UpgradeRequest`. A ``refusal`` ends the call."""
+    """The leader's reply to an `UpgradeRequest`. A ``refusal`` ends the call.
+
+    From version 7 on, one without a ``call`` says why the sender's last upgrade has failed, for the status.
+    """
 
     call: Annotated[bytes, Meta(max_length=16)]
     in_force: MachineVersion

@@ -1,4 +1,4 @@
-"""The additions of this node's code that are not in force, and what they wait for."""
+"""The changes of this node's code that are not in force, and what they wait for."""
 
 from typing import Final
 
@@ -22,6 +22,8 @@ def describe_pending(running: RunningGroup, view: View) -> tuple[tuple[str, ...]
     reasons = [f"{peer.short} is not connected" for peer, info in members.items() if info is None]
     if obstacles := rollout.describe_obstacles():
         reasons.append(obstacles)
+    if not reasons and (failure := activation.describe_failure(view)):
+        reasons.append(failure)
     if not reasons and not all(info and info.auto_upgrade for info in members.values()):
-        reasons.append("auto_upgrade is off; run `mosaik upgrade`")
+        reasons.append("auto_upgrade is off, or a member is in safe mode; run `mosaik upgrade`")
     return changes, "; ".join(reasons)

@@ -232,9 +232,8 @@ CATALOG: Final = {
     ),
     "schema_failed": (
         "warning",
-        "The new schema is not in force, because preparing it failed with {error}.",
-        "`mosaik upgrade` names the cause, such as two records in a new unique index. Correct the data "
-        "and run it again, or deploy a fix.",
+        "The new schema is not in force, because {cause}.",
+        "The old schema stays in force. `mosaik upgrade` tries again, and prints the details.",
     ),
     "schemas_differ": (
         "warning",
@@ -372,9 +371,9 @@ def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if running.config.consensus.safe_mode:
         yield problem("safe_mode")
     elif failure := activation.failure:
-        is_migration = failure.version > running.host.applier.version
+        is_migration = failure.version > running.host.applier.version and not failure.misfit
         code = "migration_failed" if is_migration else "schema_failed"
-        yield problem(code, version=failure.version, error=failure.error)
+        yield problem(code, version=failure.version, error=failure.error, cause=failure.summary)
     elif running.host.leader.runs_migrations and (version := activation.pending_version(view)):
         yield problem("migrating", version=version)
     if view.is_leader and (conflict := activation.rollout(view).describe_conflict()):

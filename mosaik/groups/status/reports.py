@@ -174,10 +174,10 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         applied: The index of the last applied entry.
         last_index: The index of the last entry in the log, committed or not.
         machine_version: The machine version in force after the last applied entry.
-        pending_changes: Up to 100 additions of this node's `Machine` that are not in force, in the words
+        pending_changes: Up to 100 changes of this node's `Machine` that are not in force, in the words
             of ``mosaik schema check``. They are no problem.
-        pending_reason: What keeps those, or the changes of another member, from being recorded. Empty
-            if nothing does.
+        pending_reason: What keeps those, or the changes of another member, from being recorded, such as
+            a row that the leader has found not to fit. Empty if nothing does.
         kind: ``"durable"`` or ``"volatile"``, as decided at bootstrap. None until this node has a
             configuration.
         members: The members of the latest configuration.

@@ -6,6 +6,7 @@ started, and finds that release's entry points there if it is not the working tr
 
 import asyncio
 import re
+import subprocess
 import sys
 import tarfile
 import tomllib
@@ -20,7 +21,7 @@ from mosaik import Consistency, GroupKey, Operator
 from mosaik.errors import GroupError
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import Process
-from tests.golden.previous_release import client
+from tests.golden.previous_release import client, sole_node
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.machines import Ledger
 from tests.waiting import until
@@ -41,6 +42,15 @@ class Release(NamedTuple):
         sources, backends = process
         assert sources == [str(self.source)], f"expected {self.source}, found {sources}"
         assert backends.items() >= self.backends.items(), f"{self.source} has {backends}"
+
+    async def visit(self, action: sole_node.Action, codes: dict[Path, str]) -> dict[Path, str]:
+        """Run a `sole_node` of this release in each directory, and return the outcomes."""
+        for directory, code in codes.items():
+            directory.mkdir(parents=True, exist_ok=True)
+            (directory / "code.py").write_text(code)
+        command = [*wrapper_of(self.source), sys.executable, "-m", sole_node.__name__, action]
+        await asyncio.to_thread(subprocess.run, [*command, *map(str, codes)], check=True)
+        return {each: (each / "outcome").read_text() for each in codes}
 
 
 def _backends_of(pyproject: bytes) -> dict[str, str]:

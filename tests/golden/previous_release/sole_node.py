@@ -1,7 +1,7 @@
 """A node of either release that runs a machine from its source text.
 
-As a program, it gets directories that each have ``code.py``, and a node's data or ``backup``. It starts a
-node on each, and writes what that has answered or raised to ``outcome``.
+As a program, it gets an `Action`, and directories that each have ``code.py``, and perhaps a node's data or
+``backup``. It starts a node on each, and writes what that has answered or raised to ``outcome``.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, Literal
 from unittest.mock import patch
 
 from mosaik import ConsensusConfig, Group, GroupKey, MosaikError, Network, SnapshotPolicy
@@ -19,6 +19,9 @@ from mosaik.cli.app import main
 
 KEY = GroupKey.from_secret(b"the key of a group that goes back")
 _DAY = 86400
+
+#: What precedes the query: nothing, the command ``use``, or all timers.
+Action = Literal["start", "use", "wait"]
 
 
 def load(source: str) -> Any:
@@ -29,13 +32,15 @@ def load(source: str) -> Any:
 
 
 @asynccontextmanager
-async def running(directory: Path, shop: Any) -> AsyncGenerator[Group[Any, Any, Any]]:
+async def running(
+    directory: Path, shop: Any, **settings: Any
+) -> AsyncGenerator[Group[Any, Any, Any]]:
     async with asyncio.timeout(60), Network("shop", data_dir=directory / "data") as network:
         builder = (
             network.groups().with_key(KEY).with_state_machine(shop()).with_log_storage("sqlite")
         )
         builder = builder.with_consensus_config(
-            ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01)
+            ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01, **settings)
         )
         # Each snapshot prunes the whole log.
         async with builder.with_snapshots(SnapshotPolicy(keep=1)).join() as group:
@@ -43,11 +48,13 @@ async def running(directory: Path, shop: Any) -> AsyncGenerator[Group[Any, Any, 
             yield group
 
 
-async def _visit(directory: Path) -> str:
+async def _visit(directory: Path, action: str) -> str:
     try:
         shop = load((directory / "code.py").read_text())
         async with running(directory, shop) as group:
-            while await group.timers():
+            if action == "use":
+                await group.execute(shop.use(), idempotency_key="first")
+            while action == "wait" and await group.timers():
                 await asyncio.sleep(0.01)
             return f"serves {await group.query(shop.everything())}"
     except (ImportError, MosaikError) as error:
@@ -55,17 +62,17 @@ async def _visit(directory: Path) -> str:
 
 
 def _main() -> None:
-    for directory in map(Path, sys.argv[1:]):
+    for directory in map(Path, sys.argv[2:]):
         restore = ["log", "restore", f"{directory}/backup", "sqlite", "--new-cluster", "--yes"]
         if (directory / "backup").exists() and main([*restore, "--data-dir", f"{directory}/data"]):
             outcome = "the backup is refused"
         else:
-            outcome = asyncio.run(_visit(directory))
+            outcome = asyncio.run(_visit(directory, sys.argv[1]))
         (directory / "outcome").write_text(outcome)
 
 
 if __name__ == "__main__":
     now, now_ns = time.time, time.time_ns
-    # A day has passed, so every timer fires.
-    with patch.multiple(time, time=lambda: now() + _DAY, time_ns=lambda: now_ns() + _DAY * 10**9):
+    ahead = _DAY if sys.argv[1] == "wait" else 0  # After a day, every timer fires.
+    with patch.multiple(time, time=lambda: now() + ahead, time_ns=lambda: now_ns() + ahead * 10**9):
         _main()

@@ -2,11 +2,10 @@
 
 import asyncio
 import shutil
-import subprocess
-import sys
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import pytest
@@ -15,7 +14,7 @@ from bench.commits import wrapper_of
 from mosaik import CommandFailed, Group, Network, Operator
 from mosaik.errors import AdditionNotInForce, GroupError, VersionNotInForce
 from mosaik.testing import Cluster
-from tests.golden.previous_release import edits, shop, sole_node
+from tests.golden.previous_release import edits, shop
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.deployment import Release
 from tests.golden.previous_release.sole_node import load, running
@@ -62,7 +61,7 @@ async def test_additions_are_refused_while_old_members_lack_them(
             async with leading(cluster, machine) as group:
                 with pytest.raises(AdditionNotInForce):
                     await group.execute(machine.use())
-                with pytest.raises(VersionNotInForce, match="lack"):
+                with pytest.raises(VersionNotInForce, match=r"run mosaik 0\.11"):
                     await group.upgrade()
 
         await client.execute(shop.Shop.place("last"))
@@ -71,18 +70,36 @@ async def test_additions_are_refused_while_old_members_lack_them(
 
 
 class Case(NamedTuple):
-    """The code that this release runs after the original, then that of the previous one, and its outcome."""
+    """The previous release starts a group with the original code, this one continues, and then it returns.
+
+    Attributes:
+        deployed: The code that this release runs.
+        code: That with which the previous release returns.
+        is_recorded: Whether the previous release has put the first of `deployed` in force.
+        settings: Those of this release.
+    """
 
     deployed: list[str]
     code: str
     outcome: str
     read_leases: tuple[float, ...] = ()
+    is_recorded: bool = True
+    settings: Mapping[str, bool] = MappingProxyType({"auto_upgrade": False})
 
 
 SERVES = "serves 5 now now later later"
 STOPS = "GroupTerminated"
 CASES = {
     "unchanged": Case([edits.ORIGINAL], edits.ORIGINAL, SERVES),
+    "safe mode": Case([edits.ORIGINAL], edits.ORIGINAL, SERVES, settings={"safe_mode": True}),
+    "converted": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, settings={}),
+    "converted index": Case([edits.INDEX], edits.INDEX, STOPS, settings={}),
+    "converted with a field": Case(
+        [edits.FIELD], edits.FIELD, STOPS, is_recorded=False, settings={}
+    ),
+    # The timers get the default that this release has recorded.
+    "pending argument": Case([edits.ARGUMENT], edits.ARGUMENT_DEFAULT, SERVES, is_recorded=False),
+    "pending argument undone": Case([edits.ARGUMENT], edits.ORIGINAL, SERVES, is_recorded=False),
     "struct": Case([edits.STRUCT], edits.STRUCT, SERVES),
     "default undone": Case([edits.DEFAULT], edits.ORIGINAL, SERVES),
     "default": Case([edits.DEFAULT], edits.DEFAULT, SERVES),
@@ -109,37 +126,39 @@ CASES = {
 async def leave_data(directory: Path, case: Case) -> list[Path]:
     """Return the same state as a log, as a snapshot whose log is pruned, and as a backup."""
     log, snapshot, backup = (directory / each for each in ("log", "snapshot", "backup"))
-    for number, source in enumerate([edits.ORIGINAL, *case.deployed]):
+    for number, source in enumerate(case.deployed):
         machine = load(source)
-        async with running(log, machine) as group:
+        async with running(log, machine, **case.settings) as group:
             with pytest.raises(CommandFailed) if source == edits.FAILURE else nullcontext():
                 await group.execute(machine.use(), idempotency_key=str(number))
             for seconds in case.read_leases:
                 await group.reconfigure(read_lease=seconds)
     shutil.copytree(log, snapshot)
     backup.mkdir()
-    async with running(snapshot, load(case.deployed[-1])) as group:
+    async with running(snapshot, load(case.deployed[-1]), **case.settings) as group:
         await group.snapshot()
         await group.backup(backup / "backup")
-    for each in log, snapshot, backup:
-        (each / "code.py").write_text(case.code)
     return [log, snapshot, backup]
 
 
 async def test_previous_release_serves_data_correctly_or_stops(
     tmp_path: Path, old: Release
 ) -> None:
-    expected: dict[Path, str] = {}
+    logs = {tmp_path / name / "log": case for name, case in CASES.items()}
+    await old.visit("use", dict.fromkeys(logs, edits.ORIGINAL))
+    await old.visit("start", {at: it.deployed[0] for at, it in logs.items() if it.is_recorded})
+    cases: dict[Path, Case] = {}
     for name, case in CASES.items():
-        expected |= dict.fromkeys(await leave_data(tmp_path / name, case), case.outcome)
-    command = [*wrapper_of(old.source), sys.executable, "-m", sole_node.__name__]
-    await asyncio.to_thread(subprocess.run, [*command, *map(str, expected)], check=True)
-    outcomes = {each: (each / "outcome").read_text() for each in expected}
-    wrong = [f"{at}: {it}" for at, it in outcomes.items() if it.partition(":")[0] != expected[at]]
+        cases |= dict.fromkeys(await leave_data(tmp_path / name, case), case)
+    outcomes = await old.visit("wait", {at: case.code for at, case in cases.items()})
+    wrong = [
+        f"{at}: {it}" for at, it in outcomes.items() if it.partition(":")[0] != cases[at].outcome
+    ]
     assert not wrong, "\n".join(wrong)
 
-    # The attempt has done no harm: this release continues.
-    machine = load(edits.INDEX)
-    for directory in (tmp_path / "index as a table").iterdir():
-        async with running(directory, machine) as group:
-            assert (await group.query(machine.everything())).startswith("5 now now")
+    for directory, case in cases.items():
+        assert ("needs mosaik 0.12" in outcomes[directory]) == (not case.settings)
+        if case.outcome == STOPS:  # The attempt has done no harm: this release continues.
+            machine = load(case.deployed[-1])
+            async with running(directory, machine) as group:
+                assert " now now" in await group.query(machine.everything())

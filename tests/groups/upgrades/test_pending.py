@@ -1,10 +1,12 @@
 """What the status says while the members of a group run different releases."""
 
+import asyncio
+
 import pytest
 
 from mosaik.errors import VersionNotInForce
 from mosaik.groups.status import GroupReport
-from tests.groups.upgrades.releases import field, release
+from tests.groups.upgrades.releases import Edit, attribute, field, release
 from tests.groups.upgrades.support import Node, Nodes
 from tests.waiting import until
 
@@ -44,3 +46,48 @@ async def test_report_names_the_members_for_which_an_addition_waits(nodes: Nodes
     await third.group.close()
     report = await report_once_connected(first, 2)
     assert f"{third.peer.short} is not connected" in report.pending_reason
+
+
+UNIQUE = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', unique=True)]")
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(
+    ("edit", "misfit"),
+    [
+        (("str | None", "str"), "Shop.orders['b'] holds None in Order.note"),
+        (UNIQUE, "the rows 'a' and 'b' have the same value"),
+    ],
+    ids=["type", "index"],
+)
+async def test_every_member_names_the_row_that_does_not_fit(
+    nodes: Nodes, edit: Edit, misfit: str
+) -> None:
+    async def wait_until_named(node: Node) -> None:
+        async with asyncio.timeout(30):
+            while misfit not in (await node.group.inspect()).pending_reason:
+                await asyncio.sleep(0.05)
+
+    note = field("note: str | None")
+    old, new = release(note), release(note, edit)
+    await nodes.form(old(), old(), old())
+    await nodes[0].group.execute(old.run("self.orders = {'a': Order(1, ''), 'b': Order(1, None)}"))
+    for node in nodes:
+        await node.restart(new())
+    for node in nodes:
+        await wait_until_named(node)
+    leader, follower, _ = await nodes.by_role()
+    assert any(misfit in each.message for each in (await leader.group.inspect()).problems)
+    await follower.restart(new())
+    await wait_until_named(follower)
+
+    await follower.group.execute(new.run("self.orders['b'] = Order(2, '')"))
+    await follower.group.upgrade()
+    await until(
+        lambda: (
+            not any(
+                bond.peer_failure for bond in follower.group.bonds() if bond.remote == leader.peer
+            )
+        )
+    )
+    assert not (await follower.group.inspect()).pending_reason

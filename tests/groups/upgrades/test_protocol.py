@@ -9,9 +9,7 @@ import pytest
 
 from mosaik.errors import VersionNotInForce
 from mosaik.groups import Observer
-from mosaik.groups.bonds import handshake
-from mosaik.groups.bonds.versions import PROTOCOL_0_11, VersionRange
-from mosaik.groups.runtime.machine.versions import protocol
+from mosaik.groups.bonds.versions import PROTOCOL_0_11, PROTOCOL_0_12
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.primitives.machine_record import MachineRecord, protocol_of, with_protocol
@@ -19,17 +17,9 @@ from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes, previous_rel
 from tests.planting import Change, edits
 from tests.waiting import until
 
-NEXT = PROTOCOL_0_11 + 1
-
-
-@pytest.fixture(autouse=True)
-def next_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (handshake, protocol):
-        monkeypatch.setattr(module, "SUPPORTED", VersionRange(PROTOCOL_0_11, NEXT))
-
 
 def is_allowed(node: Node) -> bool:
-    return node.group._running.host.activation.protocol.allows(NEXT)
+    return node.group._running.host.activation.protocol.allows(PROTOCOL_0_12)
 
 
 async def recorded(node: Node) -> int:
@@ -52,7 +42,7 @@ async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(nodes: No
     await node.group.snapshot()
     with previous_release():  # It records nothing itself.
         await node.restart(V1())
-    assert await recorded(node) == NEXT
+    assert await recorded(node) == PROTOCOL_0_12
     assert not is_allowed(node)
 
 
@@ -78,7 +68,7 @@ async def test_protocol_is_recorded_without_changing_version_in_force(nodes: Nod
     before = node.group._running.host.applier.machine_record
     await node.restart(V2(), auto_upgrade=False)
     await until(lambda: is_allowed(node))
-    assert node.group._running.host.applier.machine_record == with_protocol(before, NEXT)
+    assert node.group._running.host.applier.machine_record == with_protocol(before, PROTOCOL_0_12)
     await node.group.upgrade()
     assert is_allowed(node)
 
@@ -115,7 +105,7 @@ async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_memb
         await other.start(V1()).when().online()
     await until(lambda: len(list(leader.group.bonds())) == 2)
     assert not is_allowed(leader)
-    assert await recorded(leader) == NEXT
+    assert await recorded(leader) == PROTOCOL_0_12
     await other.restart(V1())
     assert is_allowed(leader)
 

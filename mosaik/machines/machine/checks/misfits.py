@@ -41,7 +41,8 @@ _PROMOTIONS: Final[dict[str, tuple[str, ...]]] = {
     "Index": ("int", "float"),
     "Term": ("int", "float"),
     "datetime": ("date",),
-    "bytearray": ("bytes",),
+    "bytes": ("Sequence",),
+    "bytearray": ("bytes", "Sequence", "MutableSequence"),
     "Digest": ("bytes",),
     "PeerId": ("Digest", "bytes"),
     "str": ("Sequence",),
@@ -114,7 +115,9 @@ class Inspector:
                 continue
             if visit not in tried:
                 tried[visit] = {}
-                tried[visit] = min((self._try(value, it, path, tried) for it in matching), key=len)
+                tried[visit] = min(
+                    (self._try(value, it, path, tried) for it in matching), key=_weight
+                )
             found.update(tried[visit])
         return found
 
@@ -170,7 +173,8 @@ class Inspector:
         elif cls.kind is ClassKind.RECORD:
             yield from self._fields(value, tag, arguments, found)
         elif cls.kind is not ClassKind.OPAQUE and not _has_member(cls, value):
-            found[value] = Misfit(self._label(tag, "".join(value.header.names)))
+            # An `IntFlag`, or an enum with `_missing_`, also has instances that are no members.
+            found[value] = Misfit(self._label(tag, "".join(value.header.names)), is_promotion=True)
 
     def _items(self, value: Stored, of: Alternative, path: str, found: Misfits) -> Iterator[Placed]:
         kind, parts = value.header.name, value.parts
@@ -207,7 +211,7 @@ class Inspector:
                 found[value, name] = Misfit(f"{label} without {name}")
         for at, (name, part) in enumerate(given.items()):
             if (field := fields.get(name)) is None:
-                found[value, at] = Misfit(f"another key in {label}")
+                found[value, at] = Misfit(f"another key in {label}", is_promotion=True)
             declared = _ANYTHING if field is None else _bound(field.type, of.arguments)
             yield (value, len(given) + at), part, declared, f"{label}.{name}"
 
@@ -231,6 +235,10 @@ class Inspector:
                 found[value, "field", name] = Misfit(f"the attribute {path}")
             declared = _ANYTHING if field is None else _bound(field.type, arguments)
             yield (value, name), part, declared, path
+
+
+def _weight(misfits: Misfits) -> tuple[int, int]:
+    return sum(not each.is_promotion for each in misfits.values()), len(misfits)
 
 
 def _has_member(cls: Class, stored: Stored, only: str = "") -> bool:

@@ -6,6 +6,7 @@
 from collections import Counter, abc, deque
 from collections.abc import Iterable, Iterator
 from enum import Enum, Flag
+from itertools import chain
 from types import NoneType
 from typing import (
     Annotated,
@@ -15,16 +16,24 @@ from typing import (
     NotRequired,
     Required,
     TypeVar,
+    Unpack,
     get_args,
     get_origin,
 )
 
-from mosaik.encoding.annotations import bound_fields, is_union, unaliased
+from mosaik.encoding.annotations import (
+    annotations_within,
+    bound_fields,
+    class_in,
+    is_union,
+    unaliased,
+)
 from mosaik.encoding.records import (
     FROZEN_DICTS,
     NEVER,
     UNVERSIONED,
     RecordField,
+    fields_of,
     is_model,
     is_record,
     private_fields_of,
@@ -59,9 +68,11 @@ from mosaik.schema.model import (
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.state_machine.values.classes import classes_within, decode_header, name_of
-from mosaik.state_machine.values.shapes import ATOMS, STANDARD
+from mosaik.state_machine.values.shapes import ATOMS, STANDARD, shape_of
 
 _STANDARD: Final = frozenset((*ATOMS, *FROZEN_DICTS, *(each.cls for each in STANDARD.values())))
+#: Any standard container is one of these.
+_ITERABLES: Final = (abc.Collection, abc.Container, abc.Iterable, abc.Reversible)
 
 
 def describe(state: DeclaredState, version: int, call_types: Iterable[Any] = ()) -> StateSchema:
@@ -104,6 +115,13 @@ class _Describer:
         self._tags: dict[Any, str] = {}
         #: The class whose fields are being described.
         self._owner: Any = None
+        models = [*filter(_uses_enum_values, state.tags)]
+        inner = (class_in(part) for cls in models for _, part in annotations_within(cls))
+        #: The option of a model also applies to the other kinds of records within it.
+        self._with_enum_values = {
+            *models,
+            *(it for it in inner if is_record(it) and not is_model(it)),
+        }
 
     def attribute(self, name: str) -> Attribute:
         attribute, index = self._state.attributes[name], self._state.indexes.get(name)
@@ -134,7 +152,7 @@ class _Describer:
             members=dict(sorted(self._members(cls))) if issubclass(cls, Enum) else {},
             scalar=next((it.__name__ for it in cls.__mro__ if it in ATOMS or it is tuple), ""),
             bases=sorted({tags[base] for base in cls.__mro__[1:] if base in tags}),
-            has_room=kind is ClassKind.RECORD and bool(cls.__dictoffset__),
+            has_room=kind is ClassKind.RECORD and _has_room(cls),
             has_extra=allows_extra(cls),
             private=sorted(each.name for each in private_fields_of(cls)),
         )
@@ -176,7 +194,7 @@ class _Describer:
         if isinstance(of, TypeVar) and of in (variables := _variables_of(self._owner)):
             yield Variable(variables.index(of))
         elif (meaning := unaliased(of)) is not of:
-            yield from (ANY,) if origin in aliases else self._type(meaning, (*aliases, origin))
+            yield from (ANY,) if of in aliases else self._type(meaning, (*aliases, of))
         elif is_union(of):
             yield from (each for member in arguments for each in self._type(member, aliases))
         elif origin is Literal:
@@ -187,22 +205,36 @@ class _Describer:
             yield "None"
         elif not isinstance(origin, type):
             yield ANY
-        elif origin is tuple and of is not tuple and ... not in arguments:
-            yield Container("tuple", tuple(self._type(each, aliases) for each in arguments))
+        elif origin is tuple and hasattr(of, "__args__") and ... not in arguments:
+            yield self._tuple(arguments, aliases)
         else:
             if is_model(origin) and (generic := origin.__pydantic_generic_metadata__)["origin"]:
                 origin, arguments = generic["origin"], generic["args"]
             types = [self._type(each, aliases) for each in arguments]
+            for each in _variables_of(origin)[len(types) :]:
+                bound = Any if each in aliases else unaliased(each)
+                types.append(self._type(bound, (*aliases, each)))
             for cls in text_classes_of(origin) or (validated_class(origin) or origin,):
                 yield from self._instances(cls, types)
+
+    def _tuple(self, arguments: tuple[Any, ...], aliases: tuple[Any, ...]) -> Container:
+        types = tuple(self._type(each, aliases) for each in arguments)
+        if any(get_origin(it) is Unpack or getattr(it, "__unpacked__", False) for it in arguments):
+            return Container(VARIADIC_TUPLE, (union_of(chain((ANY,), *types)),))
+        return Container("tuple", types)
 
     def _instances(self, cls: Any, arguments: list[Type]) -> Iterator[Alternative]:
         name = VARIADIC_TUPLE if cls is tuple else cls.__name__
         if name in CONTAINERS and (cls in _STANDARD or cls.__module__ == abc.__name__):
             yield Container(name, _padded(arguments, 2 if CONTAINERS[name] <= MAPPINGS else 1))
+        elif cls in _ITERABLES:
+            for each in (abc.Mapping, abc.Sequence, abc.Set):
+                yield from self._instances(each, arguments)
         elif cls in _STANDARD:
             yield name
         elif cls in self._state.tags or _kind_of(cls) is ClassKind.TYPED_DICT:
+            if cls in self._with_enum_values:
+                arguments = [union_of((*each, *self._values_of(each))) for each in arguments]
             yield Reference(self._tag(cls), _padded(arguments, len(_variables_of(cls))))
             yield from self._enum_values(cls)
         else:
@@ -217,9 +249,25 @@ class _Describer:
 
     def _enum_values(self, cls: Any) -> Iterator[Alternative]:
         # Such a model holds members too, because it converts neither defaults nor assignments.
-        owner = self._owner
-        if issubclass(cls, Enum) and is_model(owner) and owner.model_config.get("use_enum_values"):
+        if issubclass(cls, Enum) and self._owner in self._with_enum_values:
             yield EnumValue(self._tag(cls))
+
+    def _values_of(self, of: Type) -> list[EnumValue]:
+        enums = (tag for cls, tag in self._tags.items() if issubclass(cls, Enum))
+        return [EnumValue(tag) for tag in enums if Reference(tag) in of]
+
+
+def _uses_enum_values(cls: Any) -> bool:
+    return is_model(cls) and bool(cls.model_config.get("use_enum_values"))
+
+
+def _has_room(cls: Any) -> bool:
+    if cls.__dictoffset__:
+        return True
+    others = {name for base in cls.__mro__ for name in vars(base)} - {
+        it.name for it in fields_of(cls)
+    }
+    return (shape := shape_of(cls)) is not None and any(map(shape.holds, others))
 
 
 def _kind_of(cls: Any) -> ClassKind:

@@ -67,9 +67,10 @@ class Transition:
         # A value is rewritten through this code's classes, so it must fit those first.
         readable = Difference(old.stored, new.code, former)
         self._rewrite(self._stale_headers(drops, self._unrecorded_fields(new)), readable)
-        difference = Difference(None if checks_all else old.stored, new.stored, former)
-        for name in new.stored.attributes:
-            self._require_fit(name, difference)
+        for wide in (old.stored, None) if checks_all else (old.stored,):
+            difference = Difference(wide, new.stored, former)
+            for name in new.stored.attributes:
+                self._require_fit(name, difference)
 
     def retire(self, workspace: Workspace, version: int) -> None:
         """Delete what a version retires, before the migration to a later one. It wrote with `workspace`."""

@@ -50,7 +50,7 @@ from mosaik.schema.recorded import (
 )
 from mosaik.schema.verdicts import judge
 
-_CONVERSION: Final = "the schema format of mosaik 0.12"
+_CONVERSION: Final = "the schema format of mosaik 0.12, which 0.11 cannot read"
 _MALFORMED: Final = (
     AttributeError,
     DecodeError,
@@ -162,6 +162,9 @@ class RowsCode(MachineCode):
             self._definition.command_type, version, own.keys() - recorded.keys()
         )
         return compare_calls(self._name, recorded, own, defaults, in_force)
+
+    def stored_attributes(self) -> list[str]:
+        return sorted(name for name in self._runner.rows.heads if not name.startswith("@"))
 
     def require_state(self, record: MachineRecord) -> None:
         stored, own = self._definition.row_schema(record).stored, self._definition.state.attributes

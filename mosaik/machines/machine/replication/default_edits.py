@@ -13,6 +13,7 @@ from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema import flat
 from mosaik.schema.change import SchemaChange, Verdict, needs_mark
+from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.stream import Writer, pack
 
 
@@ -74,7 +75,7 @@ def _edit(
 
 def _encode(state: DeclaredState, value: Any) -> bytes:
     try:
-        return encode_value(state.classes_for(None), value)
+        return encode_value(state.classes_for(None), copy_value(value))
     except UNSAVABLE:
         return b""
 

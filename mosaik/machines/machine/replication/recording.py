@@ -36,7 +36,7 @@ from mosaik.machines.machine.evaluation.recorded_defaults import (
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.machines.machine.evaluation.workspace import Workspace
-from mosaik.primitives.machine_record import MachineRecord
+from mosaik.primitives.machine_record import MachineRecord, has_room
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
 from mosaik.schema.calls.tree import Pairs, tree_of
 from mosaik.schema.contents import EncodedDefaults
@@ -54,7 +54,7 @@ def first(definition: Definition, structure: MachineRecord) -> MachineRecord:
     """Return the record with which this code starts a group."""
     schema = definition.row_schema(structure)
     names = schema.stored.attributes
-    return with_defaults(structure, _encoded(definition, schema, OF_CODE, names, ()))
+    return _fitted(with_defaults(structure, _encoded(definition, schema, OF_CODE, names, ())), ())
 
 
 def successor(
@@ -87,7 +87,7 @@ def successor(
         history=old.history.after(old.stored, new.stored),
         revision=before.revision + (structure_of(structure) != structure_of(previous)),
     )
-    return with_contents(structure, contents)
+    return _fitted(with_contents(structure, contents), old.defaults.attributes)
 
 
 def amended(definition: Definition, record: MachineRecord, marks: Container[str]) -> MachineRecord:
@@ -104,6 +104,17 @@ def amended(definition: Definition, record: MachineRecord, marks: Container[str]
     arguments = encoded.arguments | _within_limit(added, encoded.arguments)
     by_tag = renamed_keys(encoded.fields, schema.recorded_tags)
     return with_defaults(record, EncodedDefaults(encoded.attributes, by_tag, arguments))
+
+
+def _fitted(record: MachineRecord, recorded: Container[str]) -> MachineRecord:
+    """Drop the largest new defaults of attributes until the log takes a record. Rows then hold those."""
+    defaults = read_record(record).defaults
+    kept = dict(defaults.attributes)
+    spare = sorted((len(each), name) for name, each in kept.items() if name not in recorded)
+    while spare and not has_room(record):
+        del kept[spare.pop()[1]]
+        record = with_defaults(record, replace(defaults, attributes=kept))
+    return record
 
 
 def _without_unused(

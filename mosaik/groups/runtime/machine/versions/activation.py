@@ -18,6 +18,9 @@ The group's `protocol` version is recorded by the same entries, under the same r
 `Machine` that need no version. Those have no order, so all members must declare the same; see `Rollout`.
 Only the defaults that `MachineCode.amended` adds need no other member.
 
+**Members of mosaik 0.11** get the same declaration as any other. It never equals theirs, so no leader of
+either release changes the schema while both are present. Replacing their record is a change like any other.
+
 **Requests.** A call of `Group.upgrade` repeats its request, and the leader answers each with its progress.
 After a failed migration, only a call that the leader has not seen before starts another.
 
@@ -46,22 +49,22 @@ from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Leader, Upgrade
 from mosaik.groups.runtime.machine.query_failures import report_query_failure
+from mosaik.groups.runtime.machine.versions.failure import MigrationFailure, announce
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.groups.runtime.port import CorePort
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, with_protocol
 from mosaik.primitives.session_header import SessionOp, unwrap
-from mosaik.schema.change import RowDoesNotFit, SchemaChange, Verdict, describe_refusals
+from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
 from mosaik.schema.recorded import is_typed, structure_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
 
 log = logging.getLogger("mosaik.groups")
 
-#: The most calls of `Group.upgrade` that a leader remembers, and the characters of a failure that they get.
+#: The most calls of `Group.upgrade` that a leader remembers.
 _MAX_CALLS: Final = 1024
-_MAX_REASON: Final = 2048
 
 
 class VersionGate:
@@ -121,14 +124,6 @@ class VersionGate:
         return None
 
 
-class MigrationFailure(NamedTuple):
-    """The version that a migration did not reach or change, the class of its exception, and a description."""
-
-    version: int
-    error: str
-    reason: str
-
-
 class _Proposal(NamedTuple):
     """A record that this node has proposed as the leader of a term, to replace ``previous``."""
 
@@ -179,6 +174,12 @@ class Activation:
         failure, proposal = self._failure
         is_same = structure_of(proposal.previous) == structure_of(self._applier.machine_record)
         return failure if is_same else None
+
+    def describe_failure(self, view: View) -> str:
+        """Say why the leader's last attempt to put a record in force has failed, or return ""."""
+        if view.leader and (bond := self._bonds.get(view.leader.peer)) is not None:
+            return bond.peer_failure
+        return self.failure.summary if self.failure else ""
 
     def _pending(self, view: View) -> _Proposal | None:
         proposal = self._proposal
@@ -350,6 +351,8 @@ class Activation:
         if isinstance(message, UpgradeRequest):
             if (reply := self._answer(message.call)) is not None:
                 bond.send(reply)
+        elif not message.call:
+            bond.peer_failure = message.refusal
         elif message.call in self.replies:
             self.replies[message.call] = message
 
@@ -365,7 +368,9 @@ class Activation:
         if self._is_safe_mode:
             refusal = f"the leader {leader} is in safe mode. Restart the nodes without safe_mode"
         elif failure := self.failure:
-            refusal = f"{failure.reason}. The log of {leader} has the traceback. Deploy a fix"
+            refusal = failure.reason
+            if not failure.misfit:
+                refusal += f". The log of {leader} has the traceback. Deploy a fix"
         else:
             self.poll(is_requested=True)
         is_underway = self._pending(view) is not None
@@ -382,6 +387,7 @@ class Activation:
             if record != previous and not has_failed:
                 self._propose(_Proposal(view.cluster_id, view.term, previous, record, is_requested))
         self._hold_until_recorded()
+        announce(self.failure, self._applier.version, self._bonds)
 
     def _due_record(self, view: View, *, is_requested: bool) -> MachineRecord:
         """Return the record that should be in force. It may be the one that is."""
@@ -446,11 +452,7 @@ class Activation:
     def _on_migration_failed(self, error: ApplyError) -> None:
         proposal, self._proposal = self._proposal, None
         assert proposal is not None
-        kind = type(cause := error.__cause__).__name__
-        if isinstance(cause, RowDoesNotFit):
-            kind += f": {cause}"
-        failure = MigrationFailure(proposal.record.version, kind, str(error)[:_MAX_REASON])
-        self._failure = failure, proposal
+        self._failure = MigrationFailure.of(proposal.record.version, error), proposal
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
         log.error(message, self._port.name, error, self._applier.version, exc_info=error.__cause__)
         self.poll()  # The defaults of this code must still precede its first command.

@@ -117,6 +117,10 @@ class MachineCode:
             return [needs_mark(text, advice)]
         return [addition(f"version {self.version}")] if self.version > record.version else []
 
+    def stored_attributes(self) -> list[str]:
+        """Return the stored names of the attributes that `require_state` needs other code to declare."""
+        return []
+
     def require_state(self, record: MachineRecord) -> None:
         """Raise `GroupMismatch` if the state, which is up to date, needs something that this code lacks."""
 
