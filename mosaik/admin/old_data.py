@@ -14,6 +14,7 @@ from mosaik.groups.runtime.old_data import is_old_log, may_be_old, old_data_erro
 from mosaik.groups.runtime.snapshots.contents import END_OF_SESSIONS
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK
 from mosaik.primitives.hard_state import HardState, SnapshotRef
+from mosaik.schema.recorded import is_of_machine
 from mosaik.storage.backup.format import LogHeader, read_snapshot_chunks
 
 
@@ -24,7 +25,7 @@ def expected_mark(snapshot: SnapshotRef, recorded: SnapshotRef | None = None) ->
     tells it from a `StateMachine`. Without one, the tools pass the old snapshot on, and a node refuses it.
     """
     has_rows = recorded is not None and not may_be_old(recorded)
-    return SNAPSHOT_MARK if has_rows or snapshot.metadata.machine.defaults else b""
+    return SNAPSHOT_MARK if has_rows or is_of_machine(snapshot.metadata.machine) else b""
 
 
 def refuse_old_log(group: bytes, hard_state: HardState) -> None:

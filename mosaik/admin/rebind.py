@@ -28,7 +28,7 @@ from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.primitives.machine_record import MachineRecord, machine_record_of
 from mosaik.primitives.session_header import SessionOp, split_effects, unwrap
 from mosaik.schema.change import describe_refusals
-from mosaik.schema.recorded import has_rows, is_pinned
+from mosaik.schema.recorded import has_rows, is_of_machine, is_pinned
 from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.data_dir.manifest import Manifest
@@ -173,7 +173,7 @@ def _require_same_kind(
     if (first := log.get(log.hard_state.first_command)) is not None:
         has_effects = split_effects(first.payload)[0] is not None
     elif log.snapshot is not None:
-        has_effects = bool(log.snapshot.metadata.machine.defaults)  # of a Machine's attributes
+        has_effects = is_of_machine(log.snapshot.metadata.machine)
     else:
         return
     if has_effects != (runner_of(machine) is not None):

@@ -124,6 +124,12 @@ def fingerprints(record: MachineRecord) -> Iterator[tuple[str, str, str]]:
                 yield tag, name, text
 
 
+def attribute_fingerprints(record: MachineRecord) -> dict[str, str]:
+    """Return the fingerprint of each attribute's default that was too large to record."""
+    items = dict(record.defaults)
+    return {it: items[it] for it in items if it.isidentifier() and _ATTRIBUTE + it not in items}
+
+
 def fingerprint_of(tokens: Iterable[list[Any]], pack: Callable[[list[Any]], bytes]) -> str:
     """Return the fingerprint of a default's tokens. It leaves out the headers."""
     chunks = (pack([it[:1] if it.__class__ is tuple else it for it in each]) for each in tokens)

@@ -29,8 +29,13 @@ def is_typed(record: MachineRecord) -> bool:
 
 
 def has_rows(record: MachineRecord) -> bool:
-    """Return True if a record is certainly that of a `Machine`."""
+    """Return True if a record says that the state is rows, which it was not in mosaik 0.9."""
     return is_typed(record) or flat.lists_rows(record)
+
+
+def is_of_machine(record: MachineRecord) -> bool:
+    """Return True if a record is certainly that of a `Machine`, in any release."""
+    return has_rows(record) or bool(record.defaults)
 
 
 def is_pinned(record: MachineRecord) -> bool:

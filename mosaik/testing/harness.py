@@ -288,7 +288,7 @@ class MachineHarness(Generic[C, Q, R]):
 
         Raises:
             ConfigError: The version is older than the one in force, or newer than the machine, or
-                retires the command of a timer.
+                retires the command of a timer. Or a stored value does not fit a narrower type.
         """
         target, record = self._target(version), self._record
         if target > self.version or self._code.has_changes(record):
@@ -329,7 +329,9 @@ class MachineHarness(Generic[C, Q, R]):
         Raises:
             ConfigError: The code is another machine, or a node would stop with `GroupMismatch`: the
                 code is older than the version in force, lacks something that is recorded or that a
-                timer holds, or has a change that needs a mark. The harness keeps the old code.
+                timer holds, or has a change that needs a mark. The harness keeps the old code. Or a
+                stored value does not fit a narrower type. As in a group, the new code then runs under the
+                old schema.
         """
         factory = factory or self._factory
         old, new = self.machine, factory()

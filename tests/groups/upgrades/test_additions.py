@@ -85,7 +85,7 @@ def test_addition_is_stored_only_once_in_force_and_then_ends_the_way_back(kind: 
     harness.restart(old)
     harness.restart(new)
     harness.execute(new.run(statement))
-    with pytest.raises(ConfigError, match="Shop does not fit the schema"):
+    with pytest.raises(ConfigError, match=named):
         harness.restart(old)
 
 
@@ -99,7 +99,7 @@ def test_member_of_a_flag_is_stored_only_once_in_force() -> None:
     harness: MachineHarness[Any, Any, Any] = MachineHarness(old)
     harness.restart(new, rollout=True)
     harness.execute(new.run("self.orders['a'] = Order(1, May.READ | May.WRITE)"))
-    with pytest.raises(VersionNotInForce, match=r"May\.ADMIN"):
+    with pytest.raises(VersionNotInForce, match=r"May\.READ\|ADMIN"):
         harness.execute(statement)
     harness.upgrade()
     harness.execute(statement)
@@ -112,7 +112,7 @@ def test_class_without_room_for_what_it_once_stored_is_refused_by_its_name() -> 
     harness.execute(taxed.run("self.orders['a'] = Order(1)"))
     harness.restart(OLD)
     slots = "@dataclass", "@dataclass(slots=True)"
-    with pytest.raises(ConfigError, match="Order has no room for the attribute 'tax'"):
+    with pytest.raises(ConfigError, match=r"orders\['a'\] holds the attribute Order\.tax"):
         harness.restart(release(slots))
     harness.restart(release(slots, field("tax: int = 0")))
     assert harness.machine.orders["a"].tax == 1
@@ -143,7 +143,7 @@ async def test_sole_node_has_its_additions_in_force_before_it_serves(nodes: Node
     await node.group.close()
     error = await node.failure(OLD())
     assert isinstance(error, GroupMismatch)
-    assert "attribute Shop.sold" in str(error)
+    assert "field Order.note" in str(error)
 
 
 async def test_addition_waits_for_upgrade_without_auto_upgrade(nodes: Nodes) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from mosaik.errors import ConfigError
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, release
 from tests.groups.upgrades.test_defaults import Harness, read, run
@@ -51,12 +52,14 @@ def test_enum_may_gain_a_member_while_another_one_of_its_name_is_added() -> None
     assert read(harness, "self.of_A['a'] is A.Status.OPEN") == "True"
 
 
-@pytest.mark.parametrize("later", ["Shipping", "Plan"])
-def test_renamed_classes_are_read_in_keys_and_factories_beside_similar_ones(later: str) -> None:
+def test_renamed_classes_are_read_in_keys_and_factories_beside_similar_ones() -> None:
     harness: Harness = MachineHarness(release(*PLANS))
     run(harness, STORE_PLANS)
     harness.restart(release(*PLANS, TIER, SALE))
-    harness.restart(release(*PLANS, TIER, SALE, *SHIPPING, ("Shipping", later)))
+    reused = *PLANS, TIER, SALE, *SHIPPING, ("Shipping", "Plan")
+    with pytest.raises(ConfigError, match='__tag__ = "Plan2"'):
+        harness.restart(release(*reused))
+    harness.restart(release(*reused, ("FAST')", "FAST'); Plan.__tag__ = 'Plan2'")))
     stored = "[*self.plans.items(), *self.seen] == [(Tier.FREE,) * 2, (Tier.FREE, 1)]"
     assert read(harness, stored) == "True"
     assert read(harness, "self.plans[Tier.FREE].name, (Tier.FREE, 1) in self.seen") == (

@@ -1,17 +1,21 @@
 """No edit of a default changes the state."""
 
 from collections.abc import Callable
+from hashlib import sha256
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 
-from mosaik.errors import CodecError, ConfigError, VersionNotInForce
+from mosaik.errors import CodecError, ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
-from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace
+from mosaik.machines.machine.evaluation.pending_defaults import set_marks
+from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.replication import recording
-from mosaik.machines.machine.rows.store import DROP
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.contents import EncodedDefaults
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import attribute, field, release, version
 from tests.planting import Change, edits, returns
@@ -99,6 +103,24 @@ def test_default_that_is_not_in_force_is_kept_when_it_is_edited() -> None:
     assert read(harness, "self.orders['a'].it, self.it") == "('EUR', 1)"
 
 
+def test_default_on_which_a_row_depends_outlives_a_rollback_and_other_changes() -> None:
+    harness: Harness = MachineHarness(release())
+    harness.restart(release(field("it: str = 'EUR'")), rollout=True)
+    run(harness, "self.orders['a'] = Order(1, 'EUR')")
+    harness.restart(release())
+    harness.restart(release(("Order", "Sale")))
+    harness.restart(release(field("it: str = 'USD'"), ("Order", "Sale")))
+    assert read(harness, "self.orders['a']") == "Sale(cents=1, it='EUR')"
+
+
+def test_field_default_that_is_too_large_to_record_is_written_into_the_rows() -> None:
+    harness: Harness = MachineHarness(release())
+    run(harness, "self.orders['a'] = Order(1)")
+    for each in "ab":
+        harness.restart(release(field(f"it: str = '{each}' * 20_000")))
+        assert read(harness, "set(self.orders['a'].it)") == "{'a'}"
+
+
 @pytest.mark.parametrize("is_rolled_back", [False, True])
 def test_default_of_an_abandoned_addition_binds_no_later_one(is_rolled_back: bool) -> None:
     harness: Harness = MachineHarness(release())
@@ -136,15 +158,12 @@ def test_added_field_without_a_fixed_default_is_refused_with_a_remedy_that_works
 
 
 def test_large_default_whose_rows_an_old_leader_removed_is_not_replaced() -> None:
-    first, edited = (release(attribute(f"it: str = '{each}' * 20_000")) for each in "ab")
-    harness: Harness = MachineHarness(first)
-    harness.restart(edited)
-    assert harness._runner is not None
-    harness._runner.rows.apply([(DROP, "it")])
-    with pytest.raises(CodecError, match=r"Shop\.it has its earlier default"):
-        read(harness, "self.it")
-    harness.restart(first)
-    assert read(harness, "set(self.it)") == "{'a'}"
+    first, edited = (kind_of(release(attribute(f"it: str = '{it}' * 20_000"))()) for it in "ab")
+    fingerprint = sha256(msgpack.encode(["a" * 20_000])).hexdigest()[:16]
+    flat = MachineRecord(defaults=(("it", fingerprint),), types=(("%revision", "0"),))
+    first.code.require_state(flat)
+    with pytest.raises(GroupMismatch, match=r"Shop\.it has its earlier default"):
+        edited.code.require_state(flat)
 
 
 def test_comparison_lists_an_edited_default_with_both_values() -> None:
@@ -176,14 +195,14 @@ def test_comparison_lists_an_edited_default_with_both_values() -> None:
         ),
         (
             test_default_that_is_not_in_force_is_kept_when_it_is_edited,
-            edits(recording.amended, "not names and not fields", "True"),
+            edits(set_marks, "{*marks} - rows.heads.keys()", "()"),
         ),
         (
-            test_large_default_whose_rows_an_old_leader_removed_is_not_replaced,
-            edits(Workspace.initial, "name in self._lost", "False"),
+            test_default_on_which_a_row_depends_outlives_a_rollback_and_other_changes,
+            returns(recording._of_other_releases, EncodedDefaults()),
         ),
     ],
-    ids=["attribute", "large default", "field", "not in force", "removed rows"],
+    ids=["attribute", "large default", "field", "not in force", "rolled back"],
 )
 def test_scenario_detects_its_planted_bug(
     scenario: Callable[[], None], bug: Change, monkeypatch: pytest.MonkeyPatch

@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mosaik.errors import ConfigError, VersionNotInForce
+from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.primitives.ids import PeerId
-from mosaik.schema.recorded import require_well_formed
+from mosaik.schema.contents import EncodedDefaults
+from mosaik.schema.model import Attribute, Container, Reference, StateSchema
+from mosaik.schema.recorded import read_record, require_well_formed, with_contents
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release
 
@@ -94,46 +96,47 @@ def test_former_name_of_an_enum_member_is_refused_for_another_value() -> None:
     old = sized(BIG="very big")
     harness: Harness = MachineHarness(old)
     harness.execute(old.run("self.it.append(Size.BIG)"))
+    harness.restart(sized(LARGE="very big", BIG="very big"))
     harness.restart(sized(LARGE="very big"))
     harness.restart(sized(LARGE="very big", SMALL="small"))
     with pytest.raises(ConfigError, match=r"Size\.BIG.*'very big'"):
         harness.restart(sized(LARGE="very big", SMALL="small", BIG="big"))
-    harness.restart(sized(BIG="very big", SMALL="small"))
     assert harness.machine.it[0].value == "very big"
 
 
 @pytest.mark.parametrize("default", ["None", "'ab'", "[1, 1]"])
 @pytest.mark.parametrize(("of", "value"), [("set[int]", "{1}"), ("Table[int, int]", "{1: 2}")])
-def test_attribute_that_was_any_keeps_its_recorded_default(
+def test_attribute_that_was_any_narrows_only_once_its_default_is_replaced(
     default: str, of: str, value: str
 ) -> None:
     names = classes("from typing import Any\nfrom mosaik import Table")
     new = release(names, attribute(f"it: {of} = {value}"))
     harness: Harness = MachineHarness(release(names, attribute(f"it: Any = {default}")))
-    harness.restart(new)
-    assert harness.query(new.read("self.it")) == default
+    with pytest.raises(ConfigError, match=r"Shop\.it holds"):
+        harness.restart(new)
+    with pytest.raises(CodecError, match="its earlier default"):
+        harness.query(new.read("self.it"))
     harness.execute(new.run(f"self.it = {value}"))
     harness.restart(new)
     assert [*harness.machine.it] == [1]
 
 
 @pytest.mark.parametrize(
-    ("part", "item"),
+    "parts",
     [
-        ("types", ("#:Order", '["cents"]')),
-        ("types", ("#:Plan", "[1]")),
-        ("types", ("#", "[[]]")),
-        ("defaults", ("=limit", "AAAA")),
-        ("defaults", (".:Order.cents", "wQ==")),
-        ("schema", ("run.statement", "str, since x, default y")),
+        {"schema": StateSchema({"orders": Attribute((Container("heap"),))})},
+        {"schema": StateSchema({"orders": Attribute((Reference("Missing"),))})},
+        {"defaults": EncodedDefaults({"limit": bytes(3)})},
+        {"defaults": EncodedDefaults(fields={"Order": {"cents": b"\xc1"}})},
+        {},
     ],
 )
-def test_malformed_declaration_of_a_peer_is_an_obstacle(part: str, item: tuple[str, str]) -> None:
+def test_malformed_declaration_of_a_peer_is_an_obstacle(parts: dict[str, Any]) -> None:
     code = MachineHarness(release(attribute("it: Plan = Plan.FREE")))._code
     own = code.declaration
     assert own is not None
-    other = replace(own, types=(*own.types, ("extra", "int")))
-    other = replace(other, **{part: tuple(dict([*getattr(other, part), item]).items())})
+    other = with_contents(own, replace(read_record(own), **parts))
+    other = replace(other, schema=(*own.schema, ("run.statement", "str, since x, default y")))
     require_well_formed(other)
     peer = PeerId.from_bytes(bytes(32))
     assert (

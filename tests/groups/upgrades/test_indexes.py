@@ -4,10 +4,9 @@ from typing import Any
 
 import pytest
 
-from mosaik.errors import ConfigError, DuplicateKey, GroupMismatch, VersionNotInForce
+from mosaik.errors import ConfigError, DuplicateKey, VersionNotInForce
 from mosaik.groups import Consistency
 from mosaik.groups.runtime.machine.kind_choice import kind_of
-from mosaik.machines.machine.indexes.recorded import indexes_in_force
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 from tests.groups.upgrades.support import Nodes, previous_release
@@ -44,8 +43,8 @@ async def test_duplicate_leaves_the_old_schema_in_force_until_it_is_removed(node
     assert await read(node, "self.by") == "Table({1: 'a', 2: 'b'})"
     with pytest.raises(DuplicateKey):
         await run(node, TWINS)
-    await node.group.close()
-    assert isinstance(await node.failure(OLD()), GroupMismatch)
+    await node.restart(OLD())
+    await run(node, TWINS)
 
 
 async def test_weak_query_before_the_first_entry_reads_an_index(nodes: Nodes) -> None:
@@ -90,10 +89,14 @@ def test_index_of_an_added_field_has_its_recorded_default() -> None:
 
 
 def test_record_without_a_schema_puts_no_index_in_force_among_peers() -> None:
-    machine = release(index(), version(2))()
-    indexes, code = machine._mosaik_runner.definition.state.indexes, kind_of(machine).code
-    assert not indexes_in_force(indexes, code.record(1), has_peers=True)
-    assert indexes_in_force(indexes, code.record(2), has_peers=True) == {"by"}
+    harness: Any = MachineHarness(release(version(2)), version=1)
+    harness._load(release(index(), version(2)))
+    harness._runner.is_replica = True
+    harness._put_in_force(harness._record)
+    with pytest.raises(VersionNotInForce, match="reads the index"):
+        _ = harness.machine.by
+    harness.upgrade()
+    assert not harness.machine.by
 
 
 def test_harness_at_an_earlier_version_builds_an_index_again_after_a_rollback() -> None:

@@ -13,7 +13,6 @@ from mosaik.admin.rebind import rebind_store
 from mosaik.errors import ConfigError, GroupMismatch, VersionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.config import Observer
-from mosaik.primitives.machine_record import BARRIER_CLASS, ROW_SCHEMA
 from mosaik.schema.recorded import call_defaults_of
 from tests.groups.runtime.snapshots.harness import force_new_cluster, running
 from tests.groups.upgrades.releases import attribute, field, method, release
@@ -95,15 +94,13 @@ async def test_rebind_refuses_a_machine_that_lacks_stored_state(
 ) -> None:
     node = tmp_path / "node"
     await write_history(node, tmp_path / "backup", is_pruned=is_pruned)
-    with pytest.raises(ConfigError, match=r"cannot rebind.*Shop\.sold was removed"):
+    with pytest.raises(ConfigError, match=r"cannot rebind.*Order\.note was removed"):
         await rebind(node, release(method("refund"), ('name="shop"', 'name="store"')))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_grown", [False, True])
-async def test_rebind_keeps_the_defaults_of_arguments_and_the_barrier(
-    tmp_path: Path, has_grown: bool
-) -> None:
+async def test_rebind_keeps_the_defaults_of_arguments(tmp_path: Path, has_grown: bool) -> None:
     node, argument = tmp_path / "node", ("statement: str", "statement: str, count: int = 1")
     grown = release(argument)
     renamed = release(argument, ("= 1)", "= 2)"), ('name="shop"', 'name="store"'))
@@ -116,7 +113,6 @@ async def test_rebind_keeps_the_defaults_of_arguments_and_the_barrier(
         await until(lambda: applier.code.describes(applier.machine_record))
         record = applier.machine_record
     assert [*call_defaults_of(record).values()] == ([b"\x01"] if has_grown else [])
-    assert (ROW_SCHEMA + BARRIER_CLASS in dict(record.types)) == has_grown
 
 
 def returns_true(_: object) -> bool:

@@ -15,6 +15,7 @@ import attrs
 import msgspec
 import pydantic
 import pytest
+from msgspec.structs import replace
 
 from mosaik import Machine, Rejected, Retired, Since, Table, command, query
 from mosaik.errors import (
@@ -24,7 +25,7 @@ from mosaik.errors import (
     GroupMismatch,
     VersionNotInForce,
 )
-from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.schema.recorded import read_record, with_contents
 from mosaik.testing import MachineHarness
 from tests.client.member import member
 from tests.groups.upgrades.support import Nodes
@@ -151,8 +152,10 @@ async def test_code_that_is_deleted_too_early_is_refused(
         error = await node.failure(shop(version, deleted)())
         assert isinstance(error, GroupMismatch)
         assert named in str(error)
+        harness = MachineHarness(OLD)
+        harness.execute(OLD.place("1"))
         with pytest.raises(ConfigError, match=named):
-            MachineHarness(OLD).restart(shop(version, deleted))
+            harness.restart(shop(version, deleted))
     assert (await (await node.restart(OLD())).execute(OLD.place("1"))).result == 2
 
 
@@ -177,16 +180,15 @@ def test_command_is_not_retired_while_a_timer_has_it() -> None:
 
 
 @pytest.mark.parametrize("deleted", ["field", "attribute"])
-def test_upgrade_from_a_record_without_a_schema_drops_nothing_unmarked(
-    deleted: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(RowSchema, "describe", lambda *_: {})  # as mosaik 0.9 wrote it
+def test_upgrade_from_a_record_without_a_schema_drops_nothing_unmarked(deleted: str) -> None:
     old, new = (make_dataclass("Entry", [(it, int, 0) for it in names]) for names in ("ab", "a"))
     harness = MachineHarness(OLD if deleted == "attribute" else storing(old, lambda: old(1, 2)))
     code = type(harness.machine)
     harness.execute(code.place("1") if code is OLD else code.store())
+    contents = replace(read_record(harness._record), schema=None)
+    harness._record = with_contents(harness._record, contents)
     harness.restart(shop(2, deleted) if code is OLD else storing(new, new, 2))
-    with pytest.raises((CodecError, ConfigError), match=r"no field 'b'|count has data"):
+    with pytest.raises((CodecError, ConfigError), match=r"rows\[0\] holds|count has data"):
         harness.upgrade()
 
 
@@ -204,7 +206,7 @@ def storing(of: Any, make: Callable[[], Any], version: int = 1) -> Any:
 Narrow: Any = make_dataclass("Entry", [("a", int)])
 Wide: Any = make_dataclass("Entry", [("a", int), ("b", int, 0)])
 Other: Any = make_dataclass("Other", [("c", int)])
-FEW, MORE = (enum.Enum("Kind", names) for names in ("A", "RENAMED B"))
+FEW, MORE = (enum.Enum("Kind", names) for names in ("A", "A B"))
 
 
 @pytest.mark.parametrize(
@@ -301,11 +303,11 @@ LETTERS = enum.Enum("Kind", {"A": "a", "B": "b"})
 @pytest.mark.parametrize(
     ("old", "new", "named"),
     [
-        (record("Done") | record("Failed"), record("Done"), "class Failed"),
-        (record("Done") | record("Failed"), record("Failed"), "class Done"),
-        (Narrow, Other, "class Entry"),
-        (LETTERS, enum.Enum("Kind", {"A": "b", "B": "a"}), "Kind.A = 'a'"),
-        (LETTERS, enum.Enum("Kind", {"A": "a"}), "Kind.B = 'b'"),
+        (record("Done") | record("Failed"), record("Done") | record("Lost"), "class Failed"),
+        (record("Done") | record("Failed"), record("Lost"), "class Done"),
+        (Narrow, Other, "Other.a was removed"),
+        (LETTERS, enum.Enum("Kind", {"A": "b", "B": "a"}), "Kind.A was changed from 'a'"),
+        (LETTERS, enum.Enum("Kind", {"A": "a", "C": "c"}), "Kind.B was removed"),
     ],
 )
 def test_code_that_would_misread_rows_is_refused(old: Any, new: Any, named: str) -> None:
@@ -330,7 +332,7 @@ def test_enum_may_change_its_base_unless_it_is_a_key() -> None:
     ("second", "third", "expected"),
     [
         (Wide, record("Entry", ("b", int, 9)), "Entry(a=1, b=0)"),
-        (record("New"), record("New") | Narrow, "New(a=1)"),
+        (record("New"), record("New") | record("Alike"), "New(a=1)"),
     ],
 )
 def test_migrated_row_keeps_its_meaning_under_later_code(

@@ -217,9 +217,9 @@ async def test_changed_type_of_an_attribute_stops_the_node(
     await node.restart(holding(int | str)())
 
 
-def test_harness_refuses_a_narrower_state_type_and_accepts_a_wider_one() -> None:
-    for old, new in [(list[int], set[int]), (int | None, int), (record(a=int), record(a=str))]:
-        with pytest.raises(ConfigError, match=r"type of Ledger\.entries"):
+def test_harness_refuses_another_state_type_and_accepts_a_wider_one() -> None:
+    for old, new in [(list[int], set[int]), (record(a=int), record(a=str))]:
+        with pytest.raises(ConfigError, match="stored values keep their type"):
             MachineHarness(holding(old)).restart(holding(new))
     for old, new in [
         (record(a=int), record("Renamed", a=int | None, b=str)),
@@ -249,7 +249,8 @@ def numbering(members: str, where: str) -> Any:
 def test_renumbered_member_of_an_enum_is_refused(where: str) -> None:
     with pytest.raises(ConfigError, match=r"Status\.DONE was changed from 2 to 1"):
         MachineHarness(numbering("NEW DONE", where)).restart(numbering("DONE NEW", where))
-    MachineHarness(numbering("NEW DONE", where)).restart(numbering("NEW FINISHED", where))
+    with pytest.raises(ConfigError, match="__stored_as__"):
+        MachineHarness(numbering("NEW DONE", where)).restart(numbering("NEW FINISHED", where))
 
 
 def test_snapshot_is_not_restored_as_another_member_of_an_enum() -> None:

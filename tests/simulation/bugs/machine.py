@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from mosaik.consensus import Consensus, Submit
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
+from mosaik.machines.machine.evaluation.guard import SchemaGuard
 from mosaik.machines.machine.evaluation.runner import Draft, Runner
-from mosaik.machines.machine.evaluation.transaction import Workspace
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
@@ -208,7 +208,7 @@ def event_revision_omits_pending_events(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.COMMITTED_RUNS, Property.TIP, seeds=3)
 def command_writes_beyond_the_version(patch: pytest.MonkeyPatch) -> None:
     """A leader with newer code stores an attribute that the version in force lacks."""
-    skips(Workspace.require_in_schema).plant(patch)
+    skips(SchemaGuard.require_storable).plant(patch)
 
 
 @machine_bug(Property.COMMITTED_RUNS, seeds=3)

@@ -16,8 +16,8 @@ from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.replication import default_edits
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.machines.machine.replication.comparison import StateComparison
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord
@@ -77,7 +77,7 @@ def added_call_runs_before_its_record(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.RECORDED_DEFAULT, seeds=3, machine=True)
 def default_is_recorded_only_with_its_addition(patch: pytest.MonkeyPatch) -> None:
     """A command may store the leader's default by leaving it out, and the next leader has another."""
-    edits(RowsCode.amended, "self._amended(record)", "record").plant(patch)
+    edits(RowsCode.amended, "is_pinned(record)", "False").plant(patch)
 
 
 @bug(Property.COMMITTED_RUNS, Property.TIP, seeds=5, machine=True)
@@ -97,4 +97,4 @@ def field_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
 @bug(Property.FITTING_CODE_RUNS, seeds=5, machine=True)
 def edited_default_is_refused(patch: pytest.MonkeyPatch) -> None:
     """A member stops if a default in its code differs from the recorded one."""
-    edits(StateComparison._edit, "Verdict.FREE", "Verdict.NEEDS_MARK").plant(patch)
+    edits(default_edits._edit, "Verdict.FREE", "Verdict.NEEDS_MARK").plant(patch)

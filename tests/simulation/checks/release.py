@@ -5,8 +5,6 @@ The checks read a record's items themselves, without the comparison under test.
 
 from __future__ import annotations
 
-import json
-from base64 import b64decode
 from enum import Flag, auto
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -15,6 +13,8 @@ import msgspec
 
 from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.model import StateSchema
+from mosaik.schema.recorded import read_record
 
 __all__ = ["ALL_ADDITIONS", "DEFAULTS", "Addition", "Release", "defaults_of", "release_of"]
 
@@ -71,7 +71,9 @@ class Release(NamedTuple):
 def release_of(record: MachineRecord) -> Release:
     """Return the version and the additions that a record puts in force."""
     paths = [path for path, _ in record.schema]
-    stored = {name for path, text in record.types if path[0] == "#" for name in json.loads(text)}
+    schema = read_record(record).schema or StateSchema()
+    parts = (name for cls in schema.classes.values() for name in (*cls.fields, *cls.members))
+    stored = {*schema.attributes, *parts}
     found = {
         Addition.COMMAND: any("resell" in path for path in paths),
         Addition.ARGUMENT: any(path.endswith(".tip") for path in paths),
@@ -85,12 +87,14 @@ def release_of(record: MachineRecord) -> Release:
 def defaults_of(record: MachineRecord) -> dict[Addition, int]:
     """Return the defaults that a record holds for additions, which need not be in force."""
     defaults: dict[Addition, int] = {}
-    for name, text in record.defaults:
-        if name == "=waiting":
-            (change,) = decode_effects(b64decode(text)).changes
-            defaults[Addition.ATTRIBUTE] = change[-1]
-        elif name.startswith(".") and name.endswith(".row"):
-            (defaults[Addition.FIELD],) = msgspec.msgpack.decode(b64decode(text))
-        elif name.startswith("+") and name.endswith(".tip"):
-            defaults[Addition.ARGUMENT] = msgspec.msgpack.decode(b64decode(text))
+    recorded = read_record(record).defaults
+    if "waiting" in recorded.attributes:
+        (change,) = decode_effects(recorded.attributes["waiting"]).changes
+        defaults[Addition.ATTRIBUTE] = change[-1]
+    for fields in recorded.fields.values():
+        if "row" in fields:
+            (defaults[Addition.FIELD],) = msgspec.msgpack.decode(fields["row"])
+    for path, encoded in recorded.arguments.items():
+        if path.endswith(".tip"):
+            defaults[Addition.ARGUMENT] = msgspec.msgpack.decode(encoded)
     return defaults

@@ -22,7 +22,7 @@ import pytest
 
 from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError, ConfigError
-from mosaik.machines.machine.base import runner_of
+from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
@@ -327,24 +327,13 @@ NEW: Final[Any] = make_dataclass(
 )
 
 
-def test_renamed_classes_with_a_new_field_restore_but_cannot_drop_it() -> None:
-    old, new = (machine_with(cls | None, None) for cls in (OLD, NEW))
-    upgraded = restored(holding(OLD | None, None, OLD(1, Color.RED)), new)
-    assert upgraded.it == NEW(1, Colour.RED, [])
-    upgraded.it.notes.append("used")
+def test_renamed_class_is_found_by_its_recorded_place_and_never_by_its_fields() -> None:
+    stored, new = holding(OLD | None, None, OLD(1, Color.RED)), machine_with(NEW | None, None)
     with pytest.raises(CodecError, match=r"Holder\.it cannot be read.*__tag__"):
-        _ = restored(upgraded, old).it
-
-
-def test_default_keeps_its_fingerprint_when_its_class_is_renamed_or_extended() -> None:
-    def fingerprints(of: Any, default: Any) -> dict[str, str]:
-        runner = runner_of(machine_with(of, default)())
-        assert runner is not None
-        return runner.definition.state.default_fingerprints(1)
-
-    old = fingerprints(OLD, OLD(1, Color.RED))
-    assert old == fingerprints(NEW, NEW(1, Colour.RED))
-    assert old != fingerprints(NEW, NEW(1, Colour.BLUE))
+        _ = restored(stored, new).it
+    upgraded = restored(stored, new)
+    kind_of(upgraded).code.enforce(kind_of(stored).code.successor(None, 1))
+    assert upgraded.it == NEW(1, Colour.RED, [])
 
 
 def test_read_refuses_a_field_that_the_class_has_lost() -> None:

@@ -7,7 +7,6 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timedelta, timezone
-from enum import Enum
 from itertools import product
 from types import GenericAlias
 from typing import Annotated, Any, Final, Generic, NamedTuple, TypeVar
@@ -21,9 +20,10 @@ from mosaik import Machine, Rejected, Since, command, query
 from mosaik.errors import CodecError
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.machines.machine.cells import CellCodec, header_id
+from mosaik.machines.machine.declarations.describe import describe
+from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
 from mosaik.state_machine.protocol.state_machine import result_codec_of
 from mosaik.state_machine.values.classes import Classes, require_storable_state
-from mosaik.state_machine.values.forms import describe_form, find_obstacle
 from mosaik.state_machine.values.result_codec import ResultCodec
 from mosaik.testing import MachineHarness
 
@@ -204,13 +204,9 @@ def _visited() -> Private:
         (FROZEN["open model"](name="ann", age=1, city="Oslo"), "city"),
     ],
 )
-def test_other_attribute_is_kept_or_else_refused_at_the_start_and_when_read(
-    value: Any, name: str
-) -> None:
+def test_other_attribute_is_kept_or_else_refused_when_read(value: Any, name: str) -> None:
     for kind, new in FROZEN.items():
-        obstacle = find_obstacle(describe_form(type(value)), new)
         if kind in ROOMY:
-            assert not obstacle
             assert getattr(back := moved(moved(value, new), type(value)), name) == getattr(
                 value, name
             )
@@ -218,14 +214,12 @@ def test_other_attribute_is_kept_or_else_refused_at_the_start_and_when_read(
             if isinstance(read := moved(value, new), pydantic.BaseModel):
                 assert read.model_dump(warnings="error").keys() >= FIELDS.keys()
         else:
-            assert obstacle.startswith("User ")
             with pytest.raises(CodecError, match=f"User has no room for the attribute '{name}'"):
                 moved(value, new)
 
 
 def test_attribute_that_becomes_a_field_keeps_its_value() -> None:
     new = make_dataclass("User", [*FIELDS.items(), ("initial", str, field(default=""))], slots=True)
-    assert not find_obstacle(describe_form(Derived), new)
     assert moved(Derived("ann", 1), new) == new("ann", 1, "a")
 
 
@@ -235,33 +229,10 @@ def test_client_drops_an_attribute_for_which_its_class_has_no_room() -> None:
     assert ResultCodec([new], across_versions=True).decode(encoded) == new("ann", 1)
 
 
-def test_class_with_only_fields_has_an_empty_form() -> None:
-    assert {describe_form(cls) for kind, cls in ALL.items() if "open" not in kind} == {""}
-
-
-def test_assignment_to_a_property_or_to_another_object_is_not_in_the_form() -> None:
-    @dataclass
-    class User:
-        name: str
-        partner: Any
-
-        def _rename(self, name: str) -> None:
-            self.name = name
-
-        alias = property(fset=_rename)
-
-        def __post_init__(self) -> None:
-            self.alias = self.name.strip()
-            self.partner.other = self
-
-    assert describe_form(User) == ""
-
-
-def test_model_that_stored_enum_values_must_stay_a_model() -> None:
-    fields: Fields = {"color": Enum("Color", "RED")}
-    old = _model(fields, use_enum_values=True)
-    assert "use_enum_values" in find_obstacle(describe_form(old), _dataclass(fields))
-    assert not find_obstacle(describe_form(old), old)
+def test_schema_says_which_kinds_of_class_have_room() -> None:
+    for kind, cls in FROZEN.items():
+        schema = describe(DeclaredState({"it": Attribute("it", cls | None, None)}), 1)
+        assert schema.classes["User"].has_room == (kind in ROOMY)
 
 
 def test_root_model_is_a_record_with_the_field_root() -> None:

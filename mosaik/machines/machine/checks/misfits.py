@@ -194,9 +194,8 @@ class Inspector:
             tag = self.tag_of(header)
             is_known = tag in ("", "bool", "int", "float", "str", "bytes", *self.schema.classes)
             return "" if is_known else f"the class {self._label(tag)}"
-        attribute = self.schema.attributes.get(header.name[1:])
-        has_it = attribute is not None and attribute.options and attribute.options.factory
-        return "" if has_it else f"the factory of {header.name[1:]}"
+        name = header.name[1:]
+        return "" if name in self.schema.attributes else f"the factory of {name}"
 
     def _keys(self, value: Stored, of: Reference, found: Misfits) -> Iterator[Placed]:
         """Do `_parts` for a `TypedDict`."""

@@ -176,7 +176,7 @@ class Transition:
             try:
                 return access.encode(access.decode(cell, where, shared=False), where)
             except CodecError as error:
-                raise self._misfit(name, place, "holds a value") from error
+                raise self._misfit(name, place, "holds a value or an earlier default") from error
 
         if kind == VALUE:
             yield from [(DEFINE, name, VALUE, rewritten(head, None))] if is_stale(head) else []
@@ -236,11 +236,11 @@ def replaced_defaults(schema: RowSchema, defaults: Defaults) -> set[str]:
     return {name for name in schema.defaults.attributes if name in edited or name in defaults.unfit}
 
 
-def describe_undeclared(name: str) -> str:
+def describe_undeclared(name: str, prefix: str = "") -> str:
     """Return the message for an attribute that has rows, and that this code lacks."""
     return (
-        f"the attribute {name} has data, but is not declared. To delete the data, keep it for one release "
-        f"as `{name}: Annotated[TYPE, Retired()] = DEFAULT`. If this is older code, deploy the newer again"
+        f"the attribute {prefix}{name} has data, but is not declared. To delete that, keep it for a "
+        f"release as `{name}: Annotated[TYPE, Retired()] = DEFAULT`. If this is older code, deploy the newer"
     )
 
 

@@ -26,6 +26,7 @@ from mosaik.machines.machine.replication.default_edits import (
     default_flaw,
     edited_defaults,
     edited_fingerprints,
+    require_large_defaults,
 )
 from mosaik.primitives.machine_record import MachineRecord, with_protocol
 from mosaik.schema.calls.compare import command_names, compare_calls
@@ -167,7 +168,8 @@ class RowsCode(MachineCode):
         stored, own = self._definition.row_schema(record).stored, self._definition.state.attributes
         for name, attribute in stored.attributes.items():
             if name not in own and attribute.index is None and name in self._runner.rows.heads:
-                raise GroupMismatch(f"{self._name} does not fit: {describe_undeclared(name)}")
+                raise GroupMismatch(describe_undeclared(name, f"{self._name}."))
+        require_large_defaults(self._definition.state, record, self._runner.rows)
         declared = {each.method.name for each in self._definition.commands.values()}
         lacking = command_names(dict(record.schema)) - declared if self.describes(record) else ()
         if (timer := find_timer_of(self._runner.rows, lacking)) is not None:

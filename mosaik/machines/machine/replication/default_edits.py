@@ -1,15 +1,17 @@
 """What the comparison of schemas cannot know, because it needs the defaults in this code."""
 
 import reprlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from mosaik.encoding.records import RecordField, fields_of
+from mosaik.errors import GroupMismatch
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.recorded_defaults import encode_value, read_defaults
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
+from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema import flat
 from mosaik.schema.change import SchemaChange, Verdict, needs_mark
@@ -52,16 +54,30 @@ def edited_fingerprints(
             tag, ()
         ):
             continue
-        writer = Writer(state.classes_for(None, drops=record.version, omits_since=True))
-        try:
-            own = flat.fingerprint_of(writer.tokens(field.fixed_default()), pack)
-        except UNSAVABLE:
-            own = ""
-        if own != recorded:
+        if _fingerprint(state, record, field.fixed_default) != recorded:
             yield needs_mark(
                 f"the default of {schema.code.label(tag, name)} was changed",
                 "It was too large for mosaik 0.11 to record. Restore it until every member has upgraded",
             )
+
+
+def require_large_defaults(state: DeclaredState, record: MachineRecord, rows: Rows) -> None:
+    """Likewise for an attribute. It always has rows, unless a leader of mosaik 0.10 has removed them."""
+    for name, recorded in flat.attribute_fingerprints(record).items():
+        attribute = None if name in rows.heads else state.attributes.get(name)
+        if attribute is not None and _fingerprint(state, record, attribute.initial) != recorded:
+            raise GroupMismatch(
+                f"{attribute.where} has its earlier default, which was too large for the log. Restore "
+                "that default until every member has upgraded"
+            )
+
+
+def _fingerprint(state: DeclaredState, record: MachineRecord, default: Callable[[], Any]) -> str:
+    writer = Writer(state.classes_for(None, drops=record.version, omits_since=True))
+    try:
+        return flat.fingerprint_of(writer.tokens(default()), pack)
+    except UNSAVABLE:
+        return ""
 
 
 def _edit(

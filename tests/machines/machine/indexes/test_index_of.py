@@ -104,7 +104,7 @@ def test_write_to_an_index_fails_the_command() -> None:
         ("Annotated[Table[int, str], IndexOf('orders', 'cents')]", r"\[tuple\[int, str\], str\]"),
         ("Annotated[Table[int, Order], IndexOf('orders', 'cents', unique=True)]", r"\[int, str\]"),
         ("Annotated[Table[int, str], IndexOf('orders', 'tags')]", "cannot be a key"),
-        ("Annotated[Table[int, str], IndexOf('orders', 'fax')]", r"with Retired\(2\) too"),
+        ("Annotated[Table[int, str], IndexOf('orders', 'fax')]", "remove the index"),
         ("Annotated[Table[int, str], IndexOf('limit', 'cents')]", "must be a dict or Table"),
         ("Annotated[Table[int, str], IndexOf('orders', len)]", "takes the names"),
         ("Annotated[Table[int, str], IndexOf]", "of its own"),
