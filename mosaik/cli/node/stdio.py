@@ -35,7 +35,7 @@ from mosaik.state_machine.protocol.error_site import format_frames
 if TYPE_CHECKING:
     from mosaik.groups import Group
 
-#: Maximum length of a request, in bytes. A longer one stops the node.
+#: Maximum length of a request or a result, in bytes. A longer request stops the node.
 _MAX_LINE: Final = 64 * 1024 * 1024
 
 #: Called with an event's name, and its fields as keywords.
@@ -118,7 +118,7 @@ async def _respond(
         except ERROR_RESULTS as rejection:
             result = _Outcome(rejection)
         if isinstance(result, _Outcome):
-            encoded = outcomes.encode_result(result.value)
+            encoded = outcomes.encode_result(result.value, _MAX_LINE)
             result = {"outcome": b64encode(encoded).decode(), "index": result.log_index}
         report("response", id=request.id, result=result)
     except Exception as error:  # noqa: BLE001 - the application's query, or a result that cannot be encoded

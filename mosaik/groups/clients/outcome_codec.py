@@ -36,15 +36,15 @@ class OutcomeCodec:
         self._results = result_codec_of(machine, across_versions=True)
         self._result_type = internals_of(machine).result_type
 
-    def encode_result(self, result: Any) -> bytes:
+    def encode_result(self, result: Any, limit: int = MAX_PAYLOAD) -> bytes:
         """Encode a result, or raise `CodecError` if it would not arrive as it is or is too large."""
         data = result.encoded if type(result) is EncodedResult else self._results.encode(result)
         if not data:
             problem = self._results.describe_problem(result)
             raise CodecError(f"a {type(result).__name__} cannot be sent to a client: {problem}")
-        if len(data) > MAX_PAYLOAD:
+        if len(data) > limit:
             raise FrameTooLarge(
-                f"the result takes {len(data)} bytes; the limit is {MAX_PAYLOAD}. Read it in parts"
+                f"the result takes {len(data)} bytes; the limit is {limit}. Read it in parts"
             )
         return data
 
