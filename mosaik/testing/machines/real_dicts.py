@@ -11,7 +11,9 @@ from typing import Any, Final
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.views.checked import CheckedElements
 from mosaik.machines.machine.views.mappings import DictView
+from mosaik.machines.machine.views.view import elements_of
 from mosaik.state_machine.protocol.calls import preview
 from mosaik.testing.machines.leaves import leaves_of, unordered_leaves
 
@@ -33,6 +35,8 @@ def real_dicts(runner: Runner) -> Generator[None]:
         view, transaction = get(name), runner.current.transaction
         if transaction is None or not isinstance(view, DictView):
             return view
+        if isinstance(elements_of(view), CheckedElements):
+            return view  # A copy would fail at a row that this call may not read at all.
         if id(view) not in copies:
             copies[id(view)] = view, view.copy()
         if not transaction.access.is_query:

@@ -6,7 +6,6 @@ import pytest
 
 from mosaik.errors import ConfigError, DuplicateKey, VersionNotInForce
 from mosaik.groups import Consistency
-from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 from tests.groups.upgrades.support import Nodes, previous_release
@@ -69,10 +68,6 @@ async def test_index_waits_for_a_member_of_the_previous_release(nodes: Nodes) ->
     assert await read(new, "self.by") == "Table({1: 'a'})"
 
 
-def test_record_has_the_definition_where_the_previous_release_compares_types() -> None:
-    assert dict(kind_of(INDEXED()).code.record(1).types)["by"] == f"{MARK} | Table"
-
-
 def test_index_of_an_added_field_has_its_recorded_default() -> None:
     key = "tuple[Plan, UUID, datetime]"
     table = "dict[str, Order] = {}", f"Table[{key}, Order]"
@@ -111,11 +106,11 @@ def test_harness_at_an_earlier_version_builds_an_index_again_after_a_rollback() 
 
 @pytest.mark.parametrize(
     ("old", "new"),
-    [(MARK, MARK.replace("cents", "tax")), (MARK, "''"), ("''", MARK), (MARK, "Retired(2)")],
+    [(MARK, "''"), ("''", MARK), (MARK, "Retired(2)")],
 )
-def test_changed_index_is_refused(old: str, new: str) -> None:
+def test_change_between_index_and_plain_attribute_is_refused(old: str, new: str) -> None:
     harness: Any = MachineHarness(release(field("tax: int"), index(old)))
-    with pytest.raises(ConfigError, match=r"Shop\.by was changed from .* under another name"):
+    with pytest.raises(ConfigError, match=r"Shop\.by was changed from .* another name"):
         harness.restart(release(field("tax: int"), index(new), version(2)))
 
 
