@@ -117,11 +117,6 @@ def with_defaults(record: MachineRecord, defaults: EncodedDefaults) -> MachineRe
     return replace(record, defaults=tuple(sorted(items.items())))
 
 
-def fingerprinted_attributes(record: MachineRecord) -> list[str]:
-    """Name the attributes of a record that does not list them, as far as they have a default."""
-    return [key for key, _ in record.defaults if key.isidentifier()]
-
-
 def fingerprints(record: MachineRecord) -> Iterator[tuple[str, str, str]]:
     """Yield the tag, name and fingerprint of each field that rows may lack. Some defaults have only that."""
     for tag, parts in _classes(dict(record.types)).items():

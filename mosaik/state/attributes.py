@@ -14,7 +14,7 @@ from mosaik.machines.machine.evaluation.effects import decode_effects
 from mosaik.machines.machine.rows.collection import Cell, split_key
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.flat import fingerprinted_attributes
+from mosaik.schema.flat import attribute_fingerprints
 from mosaik.schema.recorded import read_record
 from mosaik.state.values import NoValue, StandIns
 
@@ -35,7 +35,7 @@ class Attributes:
         self.label: Final = self.classes.attribute_label
         self._declared = {*self.classes.schema.attributes}
         if recorded.schema is None:
-            self._declared = {*recorded.defaults.attributes, *fingerprinted_attributes(record)}
+            self._declared = {*recorded.defaults.attributes, *attribute_fingerprints(record)}
         self._codec = CellCodec(self.classes)
         self._defaults: dict[str, Rows] = {}
         for name, encoded in recorded.defaults.attributes.items():

@@ -60,6 +60,7 @@ def _refuse_undeclared(
     """Yield the subject and the refusal of each attribute that has data, and that the code lacks."""
     if (runner := runner_of(kind.machine)) is None or recorded.record.version > kind.code.version:
         return
+    prefix = f"{type(kind.machine).__name__}."
     schema = runner.definition.row_schema(recorded.record)
     for name, attribute in schema.stored.attributes.items():
         if (
@@ -67,8 +68,8 @@ def _refuse_undeclared(
             and name not in schema.code.attributes
             and attribute.index is None
         ):
-            subject = f"attribute {type(kind.machine).__name__}.{attribute.label or name}"
-            yield subject, needs_mark(describe_undeclared(name), "")
+            subject = f"attribute {prefix}{attribute.label or name}"
+            yield subject, needs_mark(describe_undeclared(name, prefix), "")
 
 
 def _refuse_removal(removal: str, name: str, holder: str) -> SchemaChange:

@@ -148,7 +148,6 @@ async def test_mixed_group_bootstraps_grows_and_can_go_back_until_it_is_upgraded
                 await serve(leader)
                 with pytest.raises(VersionNotInForce):
                     await operator.upgrade()
-                print("REASON", (await operator.status()).pending_reason)
 
             await run(new, second, third)
             await until(lambda: "speaks protocol version 7" in log_of(first), TIMEOUT)
