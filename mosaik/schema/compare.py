@@ -268,8 +268,8 @@ class _Comparison:
         for name in sorted(known.keys() & new.keys()):
             subject = f"member {self._old.label(tag, name)}"
             if known[name] != new[name].value:
-                values = (each or "an object" for each in (known[name], new[name].value))
-                yield Change(Kind.VALUE_CHANGED, subject, *values)
+                before, after = (each or "an object" for each in (known[name], new[name].value))
+                yield Change(Kind.VALUE_CHANGED, subject, before, after)
             elif name in old and old[name].label != new[name].label:
                 yield Change(Kind.RENAMED, subject, new=new[name].label or name)
         # An alias of a member that stays may come and go.

@@ -4,6 +4,7 @@
 * `declarations/` reads the body of a subclass.
 * `rows/` holds the state, `cells` converts its values, and `views/` presents it as containers.
 * `evaluation/` turns a command into effects, and `indexes/` adds those of each `IndexOf`.
+* `checks/` finds the stored values that a schema does not allow.
 * `tasks/` has the calls that a command enqueues, and that run after its commit.
 * `replication/` runs both at the leader of a group, and applies the effects on every member.
 

@@ -57,7 +57,7 @@ class Difference:
         self, wide: StateSchema | None, narrow: StateSchema, former_tags: Mapping[str, str]
     ) -> None:
         self._narrow: Final = Inspector(narrow, former_tags, wide or narrow)
-        self._wide: Final = wide and Inspector(wide, former_tags, wide)
+        self._wide: Final = None if wide is None else Inspector(wide, former_tags, wide)
         self._attributes: Final = {
             name
             for name, each in narrow.attributes.items()

@@ -190,7 +190,7 @@ class _Describer:
         elif origin is tuple and of is not tuple and ... not in arguments:
             yield Container("tuple", tuple(self._type(each, aliases) for each in arguments))
         else:
-            if is_model(origin) and (generic := origin.__pydantic_generic_metadata__)["origin"]:
+            if is_model(of) and (generic := of.__pydantic_generic_metadata__)["origin"]:
                 origin, arguments = generic["origin"], generic["args"]
             types = [self._type(each, aliases) for each in arguments]
             for cls in text_classes_of(origin) or (validated_class(origin) or origin,):

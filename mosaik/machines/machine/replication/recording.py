@@ -157,7 +157,7 @@ def _encoded(
 ) -> EncodedDefaults:
     """Return the defaults of a schema, with those of some more attributes and fields."""
     workspace = Workspace(definition.state, schema, defaults, definition.drops(schema.version))
-    attributes = {name: each for name in names if (each := encode_attribute(workspace, name))}
+    attributes = {name: rows for name in names if (rows := encode_attribute(workspace, name))}
     values: dict[tuple[str, str], bytes] = {}
     recorded: set[tuple[str, str]] = set()
     for each in fields:
