@@ -54,6 +54,10 @@ def _is_compatible(
     name, ours = commands.machine, commands.schema(version)
     our_optional = call_defaults(commands.union, version, added_paths(theirs, ours))
     return not (
-        describe_refusals(compare_calls(name, ours, theirs, their_optional, version))
-        and describe_refusals(compare_calls(name, theirs, ours, our_optional, version))
+        describe_refusals(
+            compare_calls(name, ours, theirs, their_optional, version, is_client=True)
+        )
+        and describe_refusals(
+            compare_calls(name, theirs, ours, our_optional, version, is_client=True)
+        )
     )

@@ -19,7 +19,6 @@ from mosaik.machines.machine.declarations.immutable import (
     require_immutable_member,
 )
 from mosaik.machines.machine.declarations.local import LocalValues
-from mosaik.machines.machine.declarations.methods import describe_undecodable
 from mosaik.machines.machine.declarations.running import track
 from mosaik.machines.machine.declarations.schedule import check_key
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
@@ -398,7 +397,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             read_older=self._mosaik_runner.read_command,
             with_earliest_keys=self._mosaik_runner.with_earliest_keys,
             describe_misuse=describe_misuse,
-            describe_undecodable=describe_undecodable,
+            describe_undecodable=definition.describe_undecodable,
             reset=self._mosaik_runner.reset,
             restore=self._mosaik_runner.restore,
             logs_results=True,
@@ -437,12 +436,14 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         # The round trip checks the arguments, and converts them as it does for a remote client.
         codec = self.__definition.query_codec
         try:
-            decoded = codec.decode(codec.encode(query))
+            encoded = codec.encode(query)
+            decoded = codec.decode(encoded)
         except CodecError as error:
             reason = error.__cause__ or error
             raise CodecError(
                 f"{query!r} is not a query of {type(self).__name__}: {reason}"
             ) from error
+        self._mosaik_runner.commands.admit_query(encoded)
         return self._mosaik_runner.query(handler.run, decoded)
 
     def reset(self) -> None:

@@ -8,6 +8,7 @@ A receiver is a member, for a client; the leader, for a member; and the record i
 An idempotency key comes with a fingerprint of its command, which the group compares with that of the first
 use. Older code knows no added part, so the fingerprint is that of the command without the added parts that
 have their default. Whoever knows that a part was added, and finds it at its default, computes it again.
+Likewise a retired part stays in the fingerprint after its line is deleted, and is filled in for that.
 """
 
 from collections.abc import Callable, Mapping
@@ -22,6 +23,8 @@ from mosaik.errors import CodecError
 from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import Editor, Edits
+from mosaik.schema.calls.members import is_narrowed
+from mosaik.schema.calls.retired import retired_defaults
 from mosaik.schema.calls.tree import Pairs, Part, Record, tree_of
 
 
@@ -80,14 +83,19 @@ class Adapter:
             omit=omit,
             plain={ours for theirs, ours in pairs.records if ours.is_model and not theirs.is_model},
             lacking=lacking.union(new),
-            narrower={
-                ours: theirs for theirs, ours in pairs.parts if theirs.members < ours.members
-            },
+            narrower={ours: theirs for theirs, ours in pairs.parts if is_narrowed(ours, theirs)},
         )
         editor = partial(Editor, calls.machine, calls.kind, own)
         self._strict = editor(edits)
         self._lenient = editor(edits._replace(lacking=(), narrower={}))
         self._to_earliest = editor(Edits(omit=omit | self.implied))
+        # Calls and fingerprints may always have lacked the others.
+        spelled_out = {
+            part: default
+            for part, default in retired_defaults(other).items()
+            if default and not part.default and part.path not in added
+        }
+        self._to_undeleted = Editor(calls.machine, calls.kind, other, Edits(fill=spelled_out))
 
     @cached_property
     def _codec(self) -> Codec[Any]:
@@ -96,6 +104,13 @@ class Adapter:
     def adapt(self, call: bytes) -> bytes:
         """Return a call in the receiver's terms, or raise `Lacking`."""
         return self._strict.apply(call)
+
+    def with_retired(self, call: bytes) -> bytes:
+        """Return a call with the retired parts that its sender has deleted, or else ``call`` itself."""
+        return self._to_undeleted.apply(call)
+
+    def _earliest(self, call: bytes) -> bytes:
+        return self._to_earliest.apply(self.with_retired(call))
 
     def adapt_key(
         self, key: bytes, call: bytes, complete: Callable[[bytes], bytes] = bytes
@@ -107,10 +122,10 @@ class Adapter:
         with suppress(
             Exception
         ):  # `__post_init__` may store anything. The key then stays as it is.
-            if key and self._to_earliest.apply(call) is not call:
+            if key and self._earliest(call) is not call:
                 command = self._codec.decode(complete(call))
                 canonical = self._codec.encode_canonical(command, keep_unset=True)
-                return key[:KEY_SIZE] + fingerprint_of(self._to_earliest.apply(canonical))
+                return key[:KEY_SIZE] + fingerprint_of(self._earliest(canonical))
         return key
 
     def adapt_payload(self, payload: bytes) -> bytes:

@@ -2,17 +2,19 @@
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from enum import Enum
 from typing import Any
 
-from msgspec import UNSET
+from msgspec import UNSET, msgpack
 
 from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
-from mosaik.encoding.records import fields_of
-from mosaik.encoding.schema import described_fields
+from mosaik.encoding.records import UNVERSIONED, fields_of
+from mosaik.encoding.schema import describe_schema, described_fields
 from mosaik.encoding.wire_type import EXTRA_FIELDS, extended
-from mosaik.errors import CodecError
-from mosaik.schema.calls.tree import Pairs, tree_of
+from mosaik.errors import CodecError, ConfigError
+from mosaik.schema.calls.retired import DELETED, deleted_items, retired_defaults, with_deleted
+from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Retirement, tree_of
 
 
 def call_defaults(
@@ -40,8 +42,9 @@ def _is_of_field(encoded: bytes, cls: Any, name: str) -> bool:
     for field in fields_of(cls):
         if field.name == name:
             with suppress(CodecError):
-                Codec[Any](extended(field.annotation)).decode(encoded)
-                return True
+                codec = Codec[Any](extended(field.annotation))
+                value = codec.decode(encoded)  # `_missing_` may return another member.
+                return not isinstance(value, Enum) or codec.encode(value) == encoded
     return False
 
 
@@ -56,6 +59,28 @@ def _encoded_default(cls: Any, name: str) -> bytes:
                 # Decoding gives the value as a command sees it, such as 0.0 for a float that is written as 0.
                 return codec.encode_canonical(codec.decode(codec.encode(default)), keep_zones=True)
     return b""
+
+
+def describe_retirements(call: Any, version: int) -> dict[str, str]:
+    """Return the items that `Retired()` adds to the schema of a call, or raise `ConfigError`."""
+    described = described_fields(call, version)
+    items: dict[str, str] = {}
+    for record in tree_of(describe_schema(call, version)).records:
+        keys = {described[part.path][1]: key for key, part in record.fields.items()}
+        for part in record.fields.values():
+            cls, name = described[part.path]
+            fields = fields_of(cls)
+            if not any(it.name == name and it.retired == UNVERSIONED for it in fields):
+                continue
+            default = _encoded_default(cls, name)
+            if not default and not part.is_optional:
+                raise ConfigError(
+                    f"{cls.__name__}.{name} is retired, so it needs a constant default of its type, "
+                    f'as in `{name}: Annotated[str, Retired()] = ""`'
+                )
+            order = tuple(keys[it.name] for it in fields if it.name in keys)
+            items[RETIRED_PREFIX + part.path] = str(Retirement(default, order))
+    return items
 
 
 def optional_paths(call_type: Any, version: int) -> set[str]:
@@ -92,10 +117,18 @@ def omissible_defaults(
 
     That is the new parts, those that have lost their `Since`, and the ``earlier`` ones, whose paths may have
     changed. ``code`` is the schema of ``call_type`` in ``version``. It holds the default of a `Since` itself.
+    The result also has the item `DELETED`, once the line of a retired part was deleted.
     """
-    pairs = Pairs(tree_of(recorded), tree_of(code))
+    recorded = with_deleted(recorded, earlier)
+    deleted = deleted_items(recorded, code)
+    pairs = Pairs(tree_of(recorded), tree_of({**code, **deleted}))
     defaults = added_defaults(call_type, version, pairs, earlier)
     for old, new in pairs.parts:
         if default := earlier.get(old.path) or (not new.default and old.omitted):
             defaults[new.path] = default
+    for part, default in retired_defaults(tree_of(code)).items():
+        if defaults.get(part.path, default) != default:  # It can stand for no other value now.
+            del defaults[part.path]
+    if deleted:
+        defaults[DELETED] = msgpack.encode(deleted)
     return defaults

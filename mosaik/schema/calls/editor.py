@@ -19,6 +19,7 @@ from mosaik.encoding.canonical import container_header
 from mosaik.encoding.codec import split_encoded
 from mosaik.encoding.wire_type import UNSET_FIELDS
 from mosaik.errors import CodecError
+from mosaik.schema.calls.members import has_text_form, kind_of_constant
 from mosaik.schema.calls.names import describe_call, name_in
 from mosaik.schema.calls.tree import Part, Record, Tree
 
@@ -49,6 +50,9 @@ class Edits(NamedTuple):
         plain: The records that lose the list of a model's unset fields.
         lacking: The calls, and the parts that were not removed, which raise `Lacking`.
         narrower: For a part, one with fewer members. A value of another member raises `Lacking`.
+        closed: The parts in which a value raises `Lacking` if it is none of their constants or other members.
+        pinned: The default of a retired part. Any other value raises `Lacking`.
+        drop: The parts that are removed with any value.
     """
 
     fill: Mapping[Part, bytes] = {}
@@ -56,6 +60,9 @@ class Edits(NamedTuple):
     plain: Collection[Record] = ()
     lacking: Collection[Part | Record] = ()
     narrower: Mapping[Part, Part] = {}
+    closed: Collection[Part] = ()
+    pinned: Mapping[Part, bytes] = {}
+    drop: Collection[Part] = ()
 
 
 class Editor:
@@ -82,7 +89,8 @@ class Editor:
             raise CodecError(f"not a {self._kind} of {self._machine}: {error}") from error
         return call if edited == call else edited
 
-    def _part(self, part: Part, value: Any) -> Any:
+    def apply_to(self, part: Part, value: Any) -> Any:
+        """Do `apply` for the encoded value of one part."""
         if part not in self._relevant:
             return value
         is_map, items = split_encoded(value)
@@ -92,6 +100,8 @@ class Editor:
             what = "None in the type" if member == "null" else f"the member {member:.100}"
             raise Lacking(f"{what} of {part.describe(self._machine)}")
         if items is None:
+            if part in self._edits.closed and _is_unlisted(part, scalar := decode(value)):
+                raise Lacking(f"the member {scalar!r:.100} of {part.describe(self._machine)}")
             return value
         if record is not None:
             return self._record(record, items) if record in self._relevant else value
@@ -99,7 +109,7 @@ class Editor:
         for at, item in enumerate(items):
             step = ("key", "value")[at % 2] if is_map else "item"
             inner = part.items.get(step) or part.items.get(str(at))
-            edited.append(item if inner is None else self._part(inner, item))
+            edited.append(item if inner is None else self.apply_to(inner, item))
         return _joined(edited, is_map=is_map)
 
     def _record(self, record: Record, items: list[Any]) -> bytes:
@@ -113,28 +123,47 @@ class Editor:
             if part in edits.fill and (not is_array or key == len(values)):
                 values.setdefault(key, edits.fill[part])
             if key in values:
-                values[key] = self._part(part, values[key])
+                values[key] = self.apply_to(part, values[key])
         for key, part in reversed(fields):
             if key not in values:
                 continue
+            pinned = edits.pinned.get(part)
+            if pinned is not None and not (pinned and _is_same(part, values[key], pinned)):
+                raise Lacking(f"a value for the retired {part.noun} {part.describe(self._machine)}")
             if (not is_array or key == len(values) - 1) and self._is_omitted(part, values[key]):
                 del values[key]
             elif part in edits.lacking:
                 raise Lacking(f"the {part.noun} {part.describe(self._machine)}")
+        if not is_array and (filled := values.keys() - given):
+            values = {key: values[key] for key in _in_declared_order(record, [*values], filled)}
         if record in edits.plain:
             values.pop(UNSET_FIELDS, None)
         elif record.is_model and given != values.keys():
-            unset = [it for it in decode(values.pop(UNSET_FIELDS, b"\x90")) if it in values]
-            if unset := unset + [it for it in values if it not in given]:
+            unset = decode(values.pop(UNSET_FIELDS, b"\x90"))
+            if unset := [it for it in values if it in unset or it not in given]:
                 values[UNSET_FIELDS] = encode(unset)
         if is_array:
             return _joined([*values.values()], is_map=False)
         return _joined([it for key in values for it in (encode(key), values[key])], is_map=True)
 
     def _is_omitted(self, part: Part, value: Any) -> bool:
+        if part in self._edits.drop:
+            return True
         default = self._edits.omit.get(part)
         # The default's own class may have gained parts.
-        return default is not None and _is_same(part, value, self._part(part, default))
+        return default is not None and _is_same(part, value, self.apply_to(part, default))
+
+
+def _in_declared_order(record: Record, keys: list[str], filled: set[str]) -> list[str]:
+    """Move the retired fields that were filled in to the places that they had in the code."""
+    orders = {it: mark.order for it in keys if it in filled and (mark := record.fields[it].retired)}
+    ordered = [it for it in keys if it not in orders]
+    # The order of a field names those that were deleted after it, so these are placed first.
+    for name in sorted(orders, key=lambda it: len(orders.keys() & orders[it])):
+        earlier = {record.layout.tag_field, *orders[name][: orders[name].index(name)]}
+        place = max((at for at, it in enumerate(ordered, 1) if it in earlier), default=0)
+        ordered.insert(place, name)
+    return ordered
 
 
 def _leading_to(tree: Tree, edited: set[Part | Record]) -> set[Part | Record]:
@@ -188,15 +217,29 @@ def _find_new_member(part: Part, other: Part, record: Record | None, encoded: An
     is_map, items = split_encoded(encoded)
     value: Any = decode(encoded) if items is None else {} if is_map else []
     kinds, added = _KINDS.get(value.__class__, set()), part.labels - other.labels
-    has_text_form = any(label.startswith("text(") for label in other.labels)
-    if not has_text_form and not kinds.isdisjoint(map(_kind_of, other.labels)):
+    if value.__class__ is int and "int" in added and float(value) != value:
+        kinds = {"int"}  # A float would round it.
+    if not has_text_form(other) and not kinds.isdisjoint(map(_kind_of, other.labels)):
         return ""
     with suppress(TypeError):  # It is no constant.
-        if (constant := json.dumps(value)) in part.labels:
+        if (constant := json.dumps(value)) in part.labels | other.labels:
             return constant if constant in added else ""
     if value.__class__ is int and value & _flags(added) & ~_flags(other.labels):
         return f"flag {value}"
     return min((label for label in added if _kind_of(label) in kinds), default="")
+
+
+def _is_unlisted(part: Part, value: Any) -> bool:
+    """Return True for a scalar that only the ``_missing_`` of an enum could accept."""
+    if value.__class__ not in (int, str) or json.dumps(value) in part.labels:
+        return False
+    if isinstance(value, str) and has_text_form(part):
+        start = json.dumps(value.partition(":")[0] + ":").removesuffix('"')
+        return any(label.startswith(start) for label in part.labels)
+    if isinstance(value, int) and (flags := _flags(part.labels)):
+        return bool(value & ~flags)
+    has_constants = type(value).__name__ in map(kind_of_constant, part.labels)
+    return has_constants and type(value).__name__ not in map(_kind_of, part.labels)
 
 
 def _kind_of(label: str) -> str:

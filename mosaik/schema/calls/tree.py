@@ -12,8 +12,12 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from mosaik.schema.calls.names import TASK_PREFIX
 
+#: Starts the path of the item that holds the `Retirement` of a part.
+RETIRED_PREFIX: Final = "@retired:"
 _NOTES: Final = re.compile(
     r"(?:, at position (\d+))?(?:, since (\d+))?(?:, default (\w+))?(, optional)?\Z"
 )
@@ -40,6 +44,23 @@ class Layout(NamedTuple):
         if self.tag_field == "_type":
             return f"class {self.tag}"
         return kind if self.tag is None else f"{kind} with {self.tag_field}={self.tag!r}"
+
+
+class Retirement(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The mark `Retired()` in a schema; see `mosaik.schema.calls.retired`.
+
+    Attributes:
+        default: The only value that the part may have, or nothing if it must be absent.
+        order: The fields of its record as they were declared, which is their order in a fingerprint.
+        is_deleted: Whether the code that was recorded last lacks the part.
+    """
+
+    default: bytes
+    order: tuple[str, ...]
+    is_deleted: bool = False
+
+    def __str__(self) -> str:
+        return msgspec.json.encode(self).decode()
 
 
 @dataclass(eq=False)
@@ -78,6 +99,7 @@ class Part:
     since: int
     default: str
     is_optional: bool
+    retired: Retirement | None = None
     labels: set[str] = field(default_factory=set[str])
     items: dict[str, "Part"] = field(default_factory=dict[str, "Part"])
     records: dict[Layout, Record] = field(default_factory=dict[Layout, Record])
@@ -140,6 +162,8 @@ class Tree:
                     self.calls[path] = described
                     self._tagged[path] = described, path
             elif (part := self._add_part(path, shape)) is not None:
+                if mark := schema.get(RETIRED_PREFIX + path):
+                    part.retired = msgspec.json.decode(mark, type=Retirement)
                 targets = [it for it in part.labels if it.startswith(_SAME_AS)]
                 part.labels.difference_update(targets)
                 references += [(part, it.removeprefix(_SAME_AS)) for it in targets]

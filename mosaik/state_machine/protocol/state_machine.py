@@ -166,7 +166,7 @@ class Internals(NamedTuple):
     read_older: Callable[[bytes], Any] | None = None
     with_earliest_keys: Callable[[list[bytes]], list[bytes]] = list
     describe_misuse: Callable[[object, type], str] = lambda _request, _expected: ""
-    describe_undecodable: Callable[[CodecError], str] = str
+    describe_undecodable: Callable[[bytes, CodecError], str] = lambda _, error: str(error)
     reset: Callable[[], None] | None = None
     restore: Callable[[Iterable[bytes]], None] | None = None
     logs_results: bool = False

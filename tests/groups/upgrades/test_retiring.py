@@ -16,7 +16,7 @@ import msgspec
 import pydantic
 import pytest
 
-from mosaik import Machine, Rejected, Retired, Since, Table, command, query
+from mosaik import Machine, Retired, Since, Table, command, query
 from mosaik.errors import (
     CodecError,
     CommandFailed,
@@ -107,7 +107,7 @@ async def test_retired_code_is_deleted_in_rolling_upgrades(
     group = nodes[0].group
     assert await group.upgrade() == 2
     assert (await group.execute(MARKED.send_fax(), idempotency_key="a")).result == "sent"
-    with pytest.raises(Rejected, match="send_fax was retired in version 2"):
+    with pytest.raises(VersionNotInForce, match="send_fax was retired in version 2"):
         await group.execute(MARKED.send_fax())
     with pytest.raises(CommandFailed, match=r"Shop\.count cannot be stored"):
         await group.execute(MARKED.place("1", as_version=1))
@@ -157,11 +157,11 @@ async def test_code_that_is_deleted_too_early_is_refused(
     assert (await (await node.restart(OLD())).execute(OLD.place("1"))).result == 2
 
 
-@pytest.mark.parametrize(("code", "error"), [(MARKED, Rejected), (CLEAN, VersionNotInForce)])
-async def test_old_client_loses_only_the_retired_command(code: Any, error: Any) -> None:
+@pytest.mark.parametrize("code", [MARKED, CLEAN], ids=["marked", "clean"])
+async def test_old_client_loses_only_the_retired_command(code: Any) -> None:
     async with member(code()) as node, node.client(OLD()) as client:
         calls = [client.execute(it) for it in (OLD.place("1"), OLD.send_fax(), OLD.place("2"))]
-        with pytest.raises(error, match=r"send_fax.*retired"):
+        with pytest.raises(VersionNotInForce, match=r"send_fax.*retired"):
             await calls.pop(1)
         assert [(await each).result for each in calls] == [1, 2]
 

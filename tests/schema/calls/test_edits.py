@@ -66,7 +66,7 @@ class Addition(NamedTuple):
     name: str
 
 
-ADDITIONS = [
+NEW_PARTS = [
     Addition(ARGUMENT, ARGUMENT + " urgent: bool = False", "urgent=True", "Shop.shop.put(urgent)"),
     Addition(ARGUMENT, ARGUMENT + " rate: float = 0", "rate=0.5", "(rate)"),
     Addition(ARGUMENT, ARGUMENT + " flag: bool | int = 0", "flag=False", "(flag)"),
@@ -85,6 +85,8 @@ ADDITIONS = [
     Addition(
         "color: str", "color: str\n    n: NotRequired[int]", "tags=dict(color='', n=0)", "tags.n"
     ),
+]
+NEW_MEMBERS = [
     Addition("Cash | Card", "Cash | Card | Gift", "pay=Gift('x')", "class Gift"),
     Addition('2"\n', '2"\n    GIFT = "gift"\n', "kind=Kind.GIFT", "gift"),
     Addition('2"\n', '2"\n    GIFT = "gift"\n', "either=Kind.GIFT", "gift"),
@@ -93,7 +95,9 @@ ADDITIONS = [
     Addition("count: int", "count: int | None", "count=None", "None in the type"),
     Addition("count: int", "count: int | str", "count='all'", "str"),
     Addition("count: int", "count: int | list[int]", "count=[]", "array"),
+    Addition('Literal["slow"]', "str", "speed='any'", "str"),
 ]
+ADDITIONS = NEW_PARTS + NEW_MEMBERS
 
 
 def commands_of(module: Any) -> Calls:
@@ -125,9 +129,14 @@ def encoded(module: Any, arguments: str = "") -> tuple[bytes, bytes]:
 def test_addition_is_left_out_while_unused_and_named_otherwise(edit: Addition) -> None:
     new = release(SOURCE, (edit.before, edit.after))
     found = changes(OLD, new)
-    assert {(each.verdict, each.ends_rollback) for each in found} == {(Verdict.ADDITION, True)}
+    is_part = edit not in NEW_MEMBERS
+    assert {(each.verdict, each.ends_rollback) for each in found} == {(Verdict.ADDITION, is_part)}
     assert all(edit.name in each.text for each in found)
-    assert {each.verdict for each in changes(new, OLD)} == {Verdict.NEEDS_MARK}
+    undone = changes(new, OLD)
+    assert {each.verdict for each in undone} == {
+        Verdict.NEEDS_MARK if is_part else Verdict.NARROWING
+    }
+    assert all(each.subject and each.text.startswith(each.subject) for each in undone)
 
     to_old, (call, key) = adapter(new, OLD), encoded(new)
     assert (to_old.adapt(call), to_old.adapt_key(key, call)) == encoded(OLD)
@@ -145,7 +154,10 @@ def test_addition_is_left_out_while_unused_and_named_otherwise(edit: Addition) -
             "cents: int\n    id: uuid.UUID = field(default_factory=uuid.uuid4)",
             "varies",
         ),
-        ("count: int,", "", "(count) was removed or renamed. Restore it"),
+        ("count: int,", "", "(count) was removed or renamed. If it was renamed, write"),
+        ("count: int", "count: float", "Accept both the old and the new in one release"),
+        ('["slow"]', '["fast"]', "Accept both the old and the new in one release"),
+        ("Cash | Card", "Cash", '`__tag__ = "Cash"`'),
         ("count: int", "count: str", "was changed from int to str"),
         ("count: int", "count: Annotated[int, msgspec.Meta(ge=0)]", "was changed from int to"),
         ("Kind | uuid.UUID", "Kind | uuid.UUID | str", "was changed from"),
@@ -165,10 +177,25 @@ def test_incompatible_edit_needs_a_mark(before: str, after: str, text: str) -> N
     assert text in str(refused)
 
 
+def test_position_and_default_of_a_retired_field_are_fixed() -> None:
+    def point(line: str) -> Any:
+        return release(
+            "from mosaik import Retired" + SOURCE, ("    x: int", f"    x: int\n    {line}")
+        )
+
+    marked = point("y: Annotated[int, Retired()] = 0")
+    assert [each.verdict for each in changes(point("y: int = 0"), marked)] == [Verdict.NARROWING]
+    assert [each.verdict for each in changes(marked, OLD)] == [Verdict.FREE]
+    for line in "z: int = 0", "y: Annotated[int, Retired()] = 1":
+        refusal = changes(marked, point(line))[0]
+        assert refusal.verdict is Verdict.NEEDS_MARK
+        assert refusal.subject == "field Shop.shop.put(point.y)"
+
+
 def test_renamed_command_is_an_addition_and_a_warning() -> None:
     new = release(SOURCE, ("def clear", "def empty"))
     added, removed = changes(OLD, new)
-    assert added == (Verdict.ADDITION, "command Shop.empty", "", False)
+    assert added[:4] == (Verdict.ADDITION, "command Shop.empty", "", False)
     assert removed[:2] == (Verdict.FREE, "command Shop.clear was removed or renamed")
     assert command_names(commands_of(new).schema(2)) == {"shop.put", "empty"}
 

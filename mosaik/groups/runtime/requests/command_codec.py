@@ -174,7 +174,7 @@ class CommandCodec:
             if (read_older := self._internals.read_older) is not None and self._is_call(command):
                 with suppress(CodecError):
                     return read_older(command)
-            reason = self._internals.describe_undecodable(error)
+            reason = self._internals.describe_undecodable(command, error)
             raise CodecError(f"not a command of {self._machine}: {reason}") from error
         if type(decoded) not in self._bounded and self._is_too_deep(command):
             raise CodecError(f"not a command of {self._machine}: {_TOO_DEEP}")

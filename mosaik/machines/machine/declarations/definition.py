@@ -6,13 +6,21 @@ import inspect
 import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from enum import CONFORM, EJECT, Enum, Flag
 from functools import cached_property, reduce
 from itertools import chain
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
-from mosaik.encoding.annotations import annotations_within, class_in, substituted
+from mosaik.encoding.annotations import (
+    annotations_within,
+    class_in,
+    parts_of,
+    substituted,
+    union_members,
+)
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import is_too_deep
 from mosaik.encoding.records import NEVER, UNVERSIONED, is_record, retired_of
@@ -32,8 +40,8 @@ from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
 from mosaik.schema.calls.compare import command_names, compare_calls
-from mosaik.schema.calls.defaults import call_defaults
-from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
+from mosaik.schema.calls.defaults import call_defaults, describe_retirements
+from mosaik.schema.calls.names import NAME_FIELD, NO_NAME, TASK_PREFIX, name_in
 from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse, preview
 from mosaik.state_machine.values.classes import (
@@ -56,7 +64,8 @@ class Handler(NamedTuple):
     """What a machine needs to run one command or query.
 
     `run` takes a machine and a call. `arguments_version` returns the version that a call's arguments need;
-    it is None if that is always 1. The types have the machine's type arguments filled in.
+    it is None if that is always 1. The types have the machine's type arguments filled in. `has_retired` tells
+    whether the call has a `Retired()`, and `may_convert` whether an enum in it accepts unknown values.
     """
 
     method: Method
@@ -64,6 +73,8 @@ class Handler(NamedTuple):
     result_type: Any
     run: Callable[[Any, Any], Any]
     arguments_version: Callable[[Any], int] | None
+    has_retired: bool
+    may_convert: bool
 
 
 def declare_methods(cls: type, reserved: Collection[str]) -> None:
@@ -168,21 +179,34 @@ class Definition:
         if method.variables:
             call_type = call_type[tuple(bindings.get(each, each) for each in method.variables)]
         require_supported(call_type, where)
-        for path, part in annotations_within(call_type) if method.base is not Query else ():
-            if retired_of(part) < method.retired and isinstance(method, TaskMethod):
-                raise ConfigError(
-                    f"{path} is retired, but the arguments of a task cannot shrink. First replace "
-                    f"{where} with one that takes an id instead"
+        parts = annotations_within(call_type)
+        for path, part in parts if method.base is not Query else ():
+            if retired_of(part) < min(method.retired, UNVERSIONED):
+                remedy = (
+                    f"mark {where} with retired={retired_of(part)}, and add a command without it"
                 )
-            if retired_of(part) < method.retired:
+                if isinstance(method, TaskMethod):
+                    remedy = f"first replace {where} with one that takes an id instead"
                 raise ConfigError(
-                    f"{path} is retired, but the arguments of a command cannot shrink. Mark "
-                    f"{where} with retired={retired_of(part)}, and add a command that does not take it"
+                    f"{path} is retired in a version, but a call takes it. Write Retired() without a "
+                    f"version, or {remedy}"
                 )
+        has_retired = any(retired_of(part) == UNVERSIONED for _, part in parts)
+        if has_retired:
+            _require_retirable(call_type)
+        may_convert = any(_converts_unknown_values(part) for _, part in parts)
         result_type = substituted(method.result, bindings)
         arguments = {name: substituted(of, bindings) for name, of in method.arguments.items()}
         run = _runner(method, arguments)
-        return Handler(method, call_type, result_type, run, required_version_of(call_type))
+        return Handler(
+            method,
+            call_type,
+            result_type,
+            run,
+            required_version_of(call_type),
+            has_retired,
+            may_convert,
+        )
 
     def required_version(self, request: object) -> int:
         handler = self._recorded.get(type(request)) or self.queries.get(type(request))
@@ -199,6 +223,27 @@ class Definition:
     @cached_property
     def command_codec(self) -> Codec[Any]:
         return Codec(self.command_type, strict=True)
+
+    @cached_property
+    def converting_calls(self) -> frozenset[type]:
+        """The classes of the commands and tasks whose handlers `may_convert`."""
+        return frozenset(cls for cls, each in self._recorded.items() if each.may_convert)
+
+    def undeclared_name(self, call: bytes) -> str:
+        """Return the name of an encoded command if this code has none of that name, or else ""."""
+        declared = {class_in(it).__struct_config__.tag for it in union_members(self.command_type)}
+        with suppress(msgspec.MsgspecError, ValueError, RecursionError):
+            if (name := name_in(call)) not in (NO_NAME, *declared):
+                return name
+        return ""
+
+    def describe_undecodable(self, call: bytes, error: CodecError) -> str:
+        """Return why a command could not be decoded, with the remedy if its name is unknown."""
+        if not self.undeclared_name(call):
+            return str(error)
+        return (
+            f"{error.__cause__}. If that command was removed, renamed or retired, update the caller"
+        )
 
     def encode_call(self, command: object, verb: str) -> tuple[bytes, Any]:
         """Encode a call that is to run later. Return that, and the call as it will be decoded.
@@ -336,12 +381,32 @@ class Definition:
 
 
 def _schema(handlers: Iterable[Handler], version: int) -> dict[str, str]:
-    return {
-        path: shape
-        for each in handlers
-        if each.method.since <= version < each.method.retired
-        for path, shape in describe_schema(each.call_type, version).items()
-    }
+    schema: dict[str, str] = {}
+    for each in handlers:
+        if each.method.since <= version < each.method.retired:
+            schema |= describe_schema(each.call_type, version)
+            if each.has_retired:
+                schema |= describe_retirements(each.call_type, version)
+    return schema
+
+
+def _require_retirable(call_type: Any) -> None:
+    """Raise `ConfigError` unless each `Retired()` marks a whole argument or field that has a default."""
+    describe_retirements(call_type, sys.maxsize)
+    for path, part in annotations_within(call_type):
+        is_marked = any(retired_of(inner) == UNVERSIONED for _, inner in parts_of(part, path))
+        if is_marked and not is_record(class_in(part)):
+            raise ConfigError(
+                f"Retired() has no effect inside {path}; put it around the whole type, as in "
+                "Annotated[str | None, Retired()]"
+            )
+
+
+def _converts_unknown_values(part: Any) -> bool:
+    if not isinstance(part, type) or not issubclass(part, Enum):
+        return False
+    has_hook = any("_missing_" in vars(it) for it in part.__mro__ if it not in (Enum, Flag))
+    return has_hook or getattr(part, "_boundary_", None) in (CONFORM, EJECT)
 
 
 def _require_state(of: Any, where: str, name: str) -> None:

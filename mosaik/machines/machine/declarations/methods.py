@@ -26,7 +26,7 @@ import msgspec
 from mosaik.encoding.annotations import variables_of
 from mosaik.encoding.records import NEVER, since_of
 from mosaik.encoding.wire_type import extended
-from mosaik.errors import CodecError, ConfigError
+from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.annotations import evaluate, require_supported
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command, Query
@@ -39,15 +39,6 @@ Build_co = TypeVar("Build_co", covariant=True)
 Run_co = TypeVar("Run_co", covariant=True)
 
 _EMPTY: Final = inspect.Parameter.empty
-
-
-def describe_undecodable(error: CodecError) -> str:
-    """Return why a command could not be decoded, with the remedy if its name is unknown."""
-    if str(error).endswith(f"`$.{NAME_FIELD}`"):
-        return (
-            f"{error.__cause__}. If that command was removed, renamed or retired, update the caller"
-        )
-    return str(error)
 
 
 class Method:
@@ -283,8 +274,9 @@ def command(
         name: The command's name in the log. By default it is the method's name. Pass the old name
             when you rename a method that callers or timers still use.
         since: The machine version that introduced the command. A new command does not need one.
-        retired: The first version without the command. Once that is in force, a call raises `Rejected`,
-            and the method may be deleted. It cannot come into force while a timer has the command.
+        retired: The first version without the command. Once that is in force, a call raises
+            `VersionNotInForce`, and the method may be deleted. It cannot come into force while a timer has
+            the command.
     """
     decorate = partial(TypedMethod[Any, Any], base=Command, name=name, since=since, retired=retired)
     return decorate if method is None else decorate(method)

@@ -2,28 +2,30 @@
 
 The payload may come from older or newer code than this, or from a timer. A part that it lacks has the default
 that was recorded when the part was added, whatever this code's default is. A part that the record lacks must
-have its default, because another member's code may lack it too.
+have its default, because another member's code may lack it too. So must a part that the record has retired.
+A value that the record allows and this code's type does not is refused, even if decoding could convert it.
+
+Every refusal is a failure and no `Rejected`, so it leaves the idempotency key unused.
 """
 
-import re
-from functools import cached_property
-from typing import Any, Final
+from functools import cached_property, partial
+from typing import Any
 
 import msgspec
 
 from mosaik.encoding.codec import UnknownField
-from mosaik.errors import AdditionNotInForce, CodecError
+from mosaik.errors import AdditionNotInForce, CodecError, VersionNotInForce
 from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.methods import Method
 from mosaik.primitives.machine_record import MachineRecord, call_defaults_of, revision_of
 from mosaik.primitives.session_header import has_key, unwrap
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
-from mosaik.schema.calls.tree import Part, tree_of
+from mosaik.schema.calls.members import narrowed_parts
+from mosaik.schema.calls.retired import recorded_calls, retired_defaults
+from mosaik.schema.calls.tree import Pairs, Part, tree_of
 from mosaik.state_machine.protocol.calls import text_of
-
-#: What msgspec says of a tag that no command has.
-_UNKNOWN_COMMAND: Final = re.compile(r"^Invalid value ('.*') - at `\$\.@`$")
 
 
 class CommandsInForce:
@@ -35,12 +37,30 @@ class CommandsInForce:
         self._version = version = record.version
         self._adapter: Adapter | None = None
         self._filler: Editor | None = None
-        schema, added = dict(record.schema), call_defaults_of(record)
+        #: They refuse a value for a retired part, and remove or refuse what only the record has.
+        self._retired: Editor | None = None
+        self._reducer: Editor | None = None
+        self._exact_reducer: Editor | None = None
+        self._awaits_retirement = False
+        schema, added = recorded_calls(record), call_defaults_of(record)
         is_other = bool(schema) and schema != calls.schema(version)
         self._has_older_callers = is_other or bool(revision_of(record))
-        if is_other or (schema and added):
+        if is_other or (schema and added) or retired_defaults(tree_of(schema)):
             self._adapter = Adapter(calls, version, schema, added)
             self._filler = self._editor(Edits(fill=self._other_defaults(self._adapter.implied)))
+            self._prepare_removals(schema)
+
+    def _prepare_removals(self, schema: dict[str, str]) -> None:
+        calls, recorded = self._calls, tree_of(schema)
+        pairs = Pairs(recorded, tree_of(calls.schema(self._version)))
+        retired, declared = retired_defaults(recorded), dict(pairs.parts)
+        deleted = {part: default for part, default in retired.items() if part not in declared}
+        edits = Edits(drop=deleted, narrower=narrowed_parts(pairs))
+        editor = partial(Editor, calls.machine, calls.kind, recorded)
+        self._retired = editor(Edits(pinned=retired))
+        self._reducer = editor(edits)
+        self._exact_reducer = editor(edits._replace(pinned=deleted))
+        self._awaits_retirement = any(new.retired and not old.retired for old, new in pairs.parts)
 
     def _editor(self, edits: Edits) -> Editor:
         calls = self._calls
@@ -61,30 +81,57 @@ class CommandsInForce:
         records = tree_of(self._calls.schema(self._version)).records
         return self._editor(Edits(plain={each for each in records if not each.is_model}))
 
-    def _fill(self, call: bytes) -> bytes:
-        return call if self._filler is None else self._filler.apply(call)
+    @cached_property
+    def _only_listed(self) -> Editor:
+        parts = tree_of(self._calls.schema(self._version)).parts
+        return self._editor(Edits(closed={*parts.values()}))
+
+    @cached_property
+    def _retired_in_queries(self) -> Editor | None:
+        handlers, calls = self._definition.queries.values(), self._definition.query_calls
+        if self._awaits_retirement or not any(each.has_retired for each in handlers):
+            return None
+        tree = tree_of(calls.schema(self._version))
+        return Editor(calls.machine, calls.kind, tree, Edits(pinned=retired_defaults(tree)))
 
     def _complete(self, call: bytes) -> bytes:
-        return self._from_models.apply(self._fill(call))
+        return _edited(call, self._filler, self._exact_reducer, self._from_models)
 
     def read(self, call: bytes) -> Any:
-        """Decode a command of this or of older code, or raise `CodecError`."""
+        """Decode a command of this or of older code, or raise `CodecError`. `admit` checks retired parts."""
+        definition = self._definition
+        try:
+            if self._adapter is not None:
+                call = _edited(call, self._filler, self._reducer)
+            command = self._decode(call)
+            may_differ = type(command) in definition.converting_calls
+            if may_differ and definition.command_codec.encode(command) != call:
+                self._only_listed.apply(call)
+        except Lacking as lacking:
+            raise CodecError(f"this code does not accept {lacking}") from lacking
+        return command
+
+    def _decode(self, call: bytes) -> Any:
         decode = self._definition.command_codec.decode
         try:
-            return decode(self._fill(call))
+            return decode(call)
         except CodecError:
             if not self._has_older_callers:
                 raise
-        return decode(self._complete(call))
+        return decode(self._from_models.apply(call))
 
-    def admit(self, call: bytes) -> Any:
-        """Do `read`, but raise `AdditionNotInForce` if the record or this code lacks a part of it."""
+    def admit(self, call: bytes, *, has_caller: bool = True) -> Any:
+        """Do `read`, but raise `AdditionNotInForce` if the record or this code lacks a part of it.
+
+        See `require_not_retired` for ``has_caller``.
+        """
         try:
             command = self.read(call)
         except CodecError as error:
             if not _is_other_schema(error.__cause__):
                 raise
-            lacking = _UNKNOWN_COMMAND.sub(r"the command \1", text_of(error.__cause__))
+            name = self._definition.undeclared_name(call)
+            lacking = f"the command {name!r}" if name else text_of(error.__cause__)
             raise AdditionNotInForce(
                 f"not applied: the leader's code of {self._calls.machine} lacks something that the "
                 f"call needs: {lacking:.300}. If that is new, restart every member "
@@ -92,7 +139,32 @@ class CommandsInForce:
             ) from None
         if self._adapter is not None:
             self.limit(call, "it needs")
+            self._require_defaults(call, "it passes", has_caller=has_caller)
         return command
+
+    def admit_query(self, call: bytes) -> None:
+        """Raise `VersionNotInForce` if a query passes a value for a retired part.
+
+        No record has the queries. They may share a class with a command, so they wait for its retirements.
+        """
+        if self._retired_in_queries is None:
+            return
+        try:
+            self._retired_in_queries.apply(call)
+        except Lacking as lacking:
+            raise VersionNotInForce(f"the query passes {lacking}; update the caller") from None
+
+    def defer(self, call: bytes, use: str) -> bytes:
+        """Return a call as a timer or task holds it: with the parts of the record, and no others."""
+        # The command that does this has a bug, which the end of a rollout does not cure.
+        self._require_defaults(call, use, has_caller=False)
+        return call if self._adapter is None else self._adapter.with_retired(self.limit(call, use))
+
+    def _require_defaults(self, call: bytes, use: str, *, has_caller: bool) -> None:
+        try:
+            _edited(call, self._retired)
+        except Lacking as lacking:
+            raise _refusal(f"{use} {lacking}", has_caller=has_caller) from None
 
     def limit(self, call: bytes, use: str) -> bytes:
         """Return a command without the parts that are not in force, or raise `AdditionNotInForce`."""
@@ -115,7 +187,29 @@ class CommandsInForce:
         return [rewrite(each) if has_key(each) else each for each in payloads]
 
 
+def require_not_retired(method: Method, version: int, *, has_caller: bool) -> None:
+    """Raise `AdditionNotInForce` if a version has retired a command.
+
+    Without a caller, raise `CodecError`. A task that has returned the command then fails, and does not wait.
+    """
+    if method.retired <= version:
+        reason = f"the command {method.name} was retired in version {method.retired}"
+        raise _refusal(reason, has_caller=has_caller)
+
+
+def _refusal(reason: str, *, has_caller: bool) -> Exception:
+    if has_caller:
+        return AdditionNotInForce(f"not applied: {reason}; update the caller")
+    return CodecError(f"{reason}; update the code that builds the call")
+
+
+def _edited(call: bytes, *editors: Editor | None) -> bytes:
+    for editor in filter(None, editors):
+        call = editor.apply(call)
+    return call
+
+
 def _is_other_schema(error: BaseException | None) -> bool:
     """Return False if the application's own validator has refused a value."""
     is_mismatch = isinstance(error, msgspec.ValidationError) and error.__cause__ is None
-    return is_mismatch or isinstance(error, UnknownField)
+    return is_mismatch or isinstance(error, UnknownField | Lacking)

@@ -56,20 +56,23 @@ from mosaik.machines.machine.declarations.schedule import (
     timers_in,
 )
 from mosaik.machines.machine.evaluation.budget import Budget
-from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.evaluation.commands_in_force import (
+    CommandsInForce,
+    require_not_retired,
+)
 from mosaik.machines.machine.evaluation.effects import (
     CommandEffects,
     CommandStatus,
     decode_effects,
     encode_effects,
 )
+from mosaik.machines.machine.evaluation.held_calls import require_held_calls_fit
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.machines.machine.evaluation.retirement import (
     remove_retired,
-    require_timers_fit,
 )
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.transaction import Transaction, Workspace, assigned_form
@@ -216,7 +219,7 @@ class Runner:
         # The copy has real containers in place of views.
         encoded = self.definition.encode_scheduled(copy_value(call), version, verb)
         is_migration = version > self.record.version  # That precedes its record.
-        return encoded if is_migration else self.commands.limit(encoded, f"it {verb}s")
+        return encoded if is_migration else self.commands.defer(encoded, f"it {verb}s")
 
     # -- attributes ---------------------------------------------------------------------------------
 
@@ -402,7 +405,7 @@ class Runner:
             command = self.commands.read(timer.command)
         elif type(command) is FinishRun and command.command:
             transaction.ends_task = True
-            command = self.commands.admit(command.command)
+            command = self.commands.admit(command.command, has_caller=False)
             if (required := self.definition.required_version(command)) > version:
                 raise AdditionNotInForce.of(f"it needs version {required}")
         else:
@@ -411,12 +414,7 @@ class Runner:
             raise CodecError(
                 f"{preview(command)} is not a command of {type(self._machine).__name__}"
             )
-        if handler.method.retired <= version:
-            text = f"{handler.method.name} was retired in version {handler.method.retired}"
-            refusal = Rejected(f"the command {text}; update the caller")
-            if transaction.ends_task:  # Keep the task, because its result would be lost.
-                raise CodecError(f"the command {text}")
-            return CommandEffects(CommandStatus.REJECTED, self._encode_result(refusal))
+        require_not_retired(handler.method, version, has_caller=has_caller)
         try:
             result = handler.run(self._machine, command)
             transaction.update_indexes(is_final=True)
@@ -576,7 +574,7 @@ class Runner:
         if reached == version and state.schema_of(self.record).renamed_classes(schema):
             clean(workspace, version)
         if reached < version or record.schema != self.record.schema:
-            require_timers_fit(self.definition, draft.rows, version)
+            require_held_calls_fit(self.definition, draft.rows, self.record, record, budget.check)
         if version == self._machine.version:  # An earlier version may lack the attribute.
             access = Access(draft.rows, workspace.codec, budget.check, is_query=False)
             add(Transaction(workspace, access).kept_defaults())

@@ -18,7 +18,7 @@ from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
-from mosaik.machines.machine.evaluation.retirement import find_timer_of
+from mosaik.machines.machine.evaluation.held_calls import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication import recording
 from mosaik.machines.machine.replication.comparison import StateComparison
@@ -33,6 +33,7 @@ from mosaik.primitives.machine_record import (
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import (
     SchemaChange,
     Verdict,
@@ -127,7 +128,7 @@ class RowsCode(MachineCode):
     def _compare(self, record: MachineRecord) -> list[SchemaChange]:
         own = self.record(self.version)
         state = StateComparison(self._name, self._definition.state, own, record)
-        changes = self._compare_commands(dict(record.schema), record.version, record.version)
+        changes = self._compare_commands(recorded_calls(record), record.version, record.version)
         if record.version < self.version:
             in_force = dict(self.schemas[record.version - 1])
             marked = self._compare_commands(in_force, self.version, record.version)

@@ -52,6 +52,7 @@ from mosaik.primitives.machine_record import (
     with_revision,
 )
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
+from mosaik.schema.calls.retired import DELETED, recorded_calls
 from mosaik.schema.calls.tree import Pairs, tree_of
 from mosaik.state_machine.values.forms import describe_form
 
@@ -123,7 +124,7 @@ def is_outdated(definition: Definition, record: MachineRecord) -> bool:
     schema = state.schema_of(record)
     if _with_forms(record, schema, schema) != record:
         return True
-    pending = call_defaults_of(record).keys() - dict(record.schema).keys()
+    pending = call_defaults_of(record).keys() - {DELETED, *recorded_calls(record)}
     keys = {field_key(schema, *each) for each in (*schema.fields(), *schema.private_fields())}
     return bool(
         (pending and pending - _pending_call_defaults(definition, record).keys())
@@ -205,7 +206,7 @@ def _with_values(
 def _pending_call_defaults(definition: Definition, record: MachineRecord) -> dict[str, bytes]:
     """Return the defaults of the parts that this code adds to the commands of a record."""
     own = definition.command_calls.schema(record.version)
-    pairs = Pairs(tree_of(dict(record.schema)), tree_of(own))
+    pairs = Pairs(tree_of(recorded_calls(record)), tree_of(own))
     return added_defaults(definition.command_type, record.version, pairs, call_defaults_of(record))
 
 

@@ -1,0 +1,111 @@
+"""Check that the calls which timers and tasks hold fit a schema, before the leader records it."""
+
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
+
+from mosaik.encoding.records import NEVER
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.schedule import Timer, timers_in
+from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.machine.tasks.store import TaskStore
+from mosaik.primitives.machine_record import MachineRecord, call_defaults_of
+from mosaik.schema.calls.editor import Editor, Edits, Lacking
+from mosaik.schema.calls.members import narrowed_parts
+from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.retired import recorded_calls, retired_defaults
+from mosaik.schema.calls.tree import Pairs, tree_of
+
+
+def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
+    """Return a timer that holds one of these commands."""
+    timers = timers_in(rows) if names else ()
+    return next((timer for timer in timers if name_in(timer.command) in names), None)
+
+
+def require_held_calls_fit(
+    definition: Definition,
+    rows: Rows,
+    old: MachineRecord,
+    new: MachineRecord,
+    check: Callable[[], None],
+) -> None:
+    """Raise `ConfigError`, naming the holder, if a timer, a task or a default needs what ``new`` removes.
+
+    ``old`` is the record in force. ``check`` is called for each call, and may raise to end the search.
+    """
+    _require_commands_of_timers(definition, rows, new.version)
+    transition = _Transition(definition.command_calls.machine, old, new)
+    transition.require_defaults_fit()
+    for kind, name, call in _held_calls(rows) if transition.may_refuse else ():
+        check()
+        try:
+            transition.check(call)
+        except Lacking as lacking:
+            raise ConfigError(
+                f"the {kind} {name!r} holds {lacking}, which the new code removes. Let such {kind}s "
+                f"end under code that accepts them, or use `mosaik {kind} cancel`"
+            ) from None
+
+
+def _require_commands_of_timers(definition: Definition, rows: Rows, version: int) -> None:
+    retired = {each.method.name: each.method.retired for each in definition.commands.values()}
+    for timer in timers_in(rows):
+        name = name_in(timer.command)
+        if name not in retired and not name.startswith("@"):
+            raise ConfigError(
+                f"the command {name} was removed, but the timer {timer.key!r} would run it. Declare "
+                "it again until such timers have fired, or use `mosaik timer cancel`"
+            )
+        if retired.get(name, NEVER) <= version:
+            raise ConfigError(
+                f"version {version} retires the command {name}, but the timer {timer.key!r} would "
+                "run it. Let such timers fire, or cancel or replace them in migrate()"
+            )
+
+
+def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
+    """Yield the kind and the name of each holder, with its call. A failed task may yet be retried."""
+    for timer in timers_in(rows):
+        yield "timer", timer.key, timer.command
+    tasks = TaskStore(rows)
+    for task in tasks.all():
+        yield "task", task.id, tasks.call_of(task)
+
+
+class _Transition:
+    """What one record refuses of the calls that the record before it allows."""
+
+    def __init__(self, machine: str, old: MachineRecord, new: MachineRecord) -> None:
+        before, after = tree_of(recorded_calls(old)), tree_of(recorded_calls(new))
+        added = call_defaults_of(old)
+        self._machine = machine
+        self._pairs = Pairs(before, after)
+        self._defaults = call_defaults_of(new)
+        implied = {
+            part: value
+            for part in before.parts.values()
+            if (value := part.omitted or added.get(part.path))
+        }
+        narrower, pinned = narrowed_parts(self._pairs), retired_defaults(after)
+        editor = partial(Editor, machine, "command")
+        self._narrowing = editor(before, Edits(fill=implied, narrower=narrower))
+        self._retirement = editor(after, Edits(pinned=pinned))
+        self.may_refuse = bool(narrower or pinned)
+
+    def check(self, call: bytes) -> None:
+        """Raise `Lacking` unless a call fits, with the defaults that it leaves out."""
+        self._retirement.apply(self._narrowing.apply(call))
+
+    def require_defaults_fit(self) -> None:
+        for old, new in self._pairs.parts:
+            if (default := self._defaults.get(new.path)) is None:
+                continue
+            try:
+                self._retirement.apply_to(new, self._narrowing.apply_to(old, default))
+            except Lacking as lacking:
+                raise ConfigError(
+                    f"older callers leave out {new.describe(self._machine)}, and the default that it "
+                    f"was added with holds {lacking}, which the new code removes. Undo that. You can "
+                    f"mark the {new.noun} with Retired(), and add one with another name"
+                ) from None

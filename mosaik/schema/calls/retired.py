@@ -1,0 +1,54 @@
+"""The arguments and fields of calls that are marked with `Retired()`, or were until their line was deleted.
+
+Theory of operation
+-------------------
+A retired part stays in the schema, and gets one more item there, its `Retirement`. mosaik 0.11.0 ignores that
+item, so its clients send the part as before. Once the item is recorded, the part can have only its default.
+
+The line may then be deleted. But timers, tasks and older callers still hold the part, and so do the
+fingerprints of idempotency keys. The record therefore keeps the items of the part for good, beside the schema
+on which members agree; see `recorded_calls`. Code without the line drops the part before it decodes a call.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik.primitives.machine_record import MachineRecord, call_defaults_of
+from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Part, Tree, tree_of
+
+#: The name among the recorded defaults of calls that holds the items of the deleted parts.
+DELETED: Final = "@deleted"
+
+
+def recorded_calls(record: MachineRecord) -> dict[str, str]:
+    """Return the schema of the calls in a record, including the deleted parts."""
+    return with_deleted(dict(record.schema), call_defaults_of(record))
+
+
+def with_deleted(schema: Mapping[str, str], defaults: Mapping[str, bytes]) -> dict[str, str]:
+    """Do `recorded_calls` for the schema and the defaults of calls that a record has."""
+    deleted = msgspec.msgpack.decode(defaults.get(DELETED, b"\x80"), type=dict[str, str])
+    return {**schema, **deleted}
+
+
+def deleted_items(recorded: Mapping[str, str], code: Mapping[str, str]) -> dict[str, str]:
+    """Return the items of the retired parts that ``code`` lacks, with their paths in that schema."""
+    items: dict[str, str] = {}
+    for old, new in Pairs(tree_of(recorded), tree_of(code)).records:
+        for name, part in old.fields.items():
+            if part.retired is None or name in new.fields:
+                continue
+            path = f"{new.path}.{name}"
+            items[RETIRED_PREFIX + path] = str(replace(part.retired, is_deleted=True))
+            for inner, shape in recorded.items():
+                if inner == part.path or inner.startswith((f"{part.path}.", f"{part.path}[")):
+                    items[path + inner.removeprefix(part.path)] = shape
+    return dict(sorted(items.items()))
+
+
+def retired_defaults(tree: Tree) -> dict[Part, bytes]:
+    """Return the only value that each retired part may have. It is empty if the part must be absent."""
+    return {part: part.retired.default for part in tree.parts.values() if part.retired is not None}
