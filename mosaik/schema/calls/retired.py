@@ -16,8 +16,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from mosaik.primitives.machine_record import MachineRecord, call_defaults_of
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Part, Tree, tree_of
+from mosaik.schema.recorded import call_defaults_of
 
 #: The name among the recorded defaults of calls that holds the items of the deleted parts.
 DELETED: Final = "@deleted"
@@ -26,6 +27,11 @@ DELETED: Final = "@deleted"
 def recorded_calls(record: MachineRecord) -> dict[str, str]:
     """Return the schema of the calls in a record, including the deleted parts."""
     return with_deleted(dict(record.schema), call_defaults_of(record))
+
+
+def paths_in_force(record: MachineRecord) -> set[str]:
+    """Return the names that a recorded default of a call can have, unless it is that of a pending part."""
+    return {DELETED, *recorded_calls(record)}
 
 
 def with_deleted(schema: Mapping[str, str], defaults: Mapping[str, bytes]) -> dict[str, str]:

@@ -287,6 +287,93 @@ def test_old_callers_lose_only_the_wide_calls_and_keep_their_keys() -> None:
         assert group.execute(client, OLD.put("a", size=2), key="k") == ["a"]
 
 
+STORED = """
+from mosaik import Retired, StoredAs
+class Color(enum.StrEnum):
+    RED = "red"
+@dataclass
+class Copy:
+    size: int = 1
+    color: str = "red"
+@dataclass
+class Item:
+    size: int = 2
+    color: str = 'red'
+class Shop(Machine, name="shop"):
+    items: list[Item] = []
+    @command
+    def put(self, item: Item) -> None:
+        self.items.append(Item(**vars(item)))
+    @command
+    def later(self) -> None:
+        self.schedule(Shop.put(Item()), after=60, key="later")
+    @command
+    def convert(self) -> None:
+        for item in self.items:
+            pass
+    @query
+    def everything(self) -> list[Item]:
+        return self.items
+"""
+#: The edits of two releases, and the item that a row and a timer from before them end as.
+STORED_CHANGES = {
+    "removal": (
+        [("size: int = 2", "size: Annotated[int, Retired()] = 2")],
+        [("    size: int = 2\n", "")],
+        "Item(color='red')",
+    ),
+    "float": (
+        [("int = 2", "int | float = 2"), ("pass", "item.size = float(item.size)")],
+        [("int = 2", "float = 2.0")],
+        "Item(size=2.0, color='red')",
+    ),
+    "enum": (
+        [
+            ("str = 'red'", "str | Color = 'red'"),
+            ("item: Item", "item: Copy"),
+            ("pass", "item.color = Color(item.color)"),
+        ],
+        [("str = 'red'", "Color = Color.RED")],
+        "Item(size=2, color=<Color.RED: 'red'>)",
+    ),
+}
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("change", STORED_CHANGES)
+def test_field_of_a_row_and_an_argument_changes_in_two_releases(change: str) -> None:
+    first, second, item = STORED_CHANGES[change]
+    old, between, new = release(STORED), release(STORED, *first), release(STORED, *second)
+    harness: Any = MachineHarness(old.Shop)
+    harness.execute(old.Shop.put(old.Item()))
+    harness.execute(old.Shop.later())
+    harness.restart(between.Shop)
+    harness.execute(between.Shop.convert())
+    harness.restart(new.Shop)
+    harness.advance(60)
+    assert [*map(repr, harness.query(new.Shop.everything()))] == [item] * 2
+
+
+def test_union_of_str_and_an_enum_is_refused_with_the_way_around_it() -> None:
+    harness: Any = MachineHarness(release(STORED).Shop)
+    with pytest.raises(ConfigError, match="take a copy of that class"):
+        harness.restart(release(STORED, ("str = 'red'", "str | Color = 'red'")).Shop)
+
+
+@pytest.mark.slow
+def test_status_names_the_timer_that_holds_up_a_removal() -> None:
+    with rollout(OLD) as group:
+        cluster = group.cluster
+        group.execute(group.nodes[0], OLD.hold("timer", pager="1"))
+        group.deploy(MARKED, *group.nodes)
+        leader: Any = cluster.group(cluster.leader)
+        assert "the timer 'timer' holds" in leader._running.host.activation.failure.error
+        assert group.execute(cluster.leader, MARKED.put("a", pager="1")) == ["a"]
+        cluster.run_for(UNTIL_TIMER)
+        cluster.run(cluster.leader, leader.upgrade())
+        assert_refused(group.execute(cluster.leader, MARKED.put("x", pager="1"))[0], "pager")
+
+
 def test_retired_command_leaves_its_key_unused() -> None:
     code = release(
         SOURCE, ("[send]", "[send], version=2"), ("\n    def hold", "(retired=2)\n    def hold")
@@ -321,7 +408,7 @@ BUGS: dict[str, tuple[Change, Callable[[], None]]] = {
         partial(_waits, "member", "timer"),
     ),
     "ignores defaults": (
-        skips(held_calls._Transition.require_defaults_fit),
+        skips(held_calls._Removals.require_defaults_fit),
         test_narrowing_waits_for_a_recorded_default_that_does_not_fit,
     ),
     "lets _missing_ convert": (

@@ -17,7 +17,7 @@ from mosaik.encoding.codec import UnknownField
 from mosaik.errors import AdditionNotInForce, CodecError, VersionNotInForce
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.methods import Method
-from mosaik.primitives.machine_record import MachineRecord, call_defaults_of, revision_of
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.session_header import has_key, unwrap
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.schema.calls.defaults import call_defaults
@@ -25,6 +25,7 @@ from mosaik.schema.calls.editor import Editor, Edits, Lacking
 from mosaik.schema.calls.members import narrowed_parts
 from mosaik.schema.calls.retired import recorded_calls, retired_defaults
 from mosaik.schema.calls.tree import Pairs, Part, tree_of
+from mosaik.schema.recorded import call_defaults_of, revision_of
 from mosaik.state_machine.protocol.calls import text_of
 
 

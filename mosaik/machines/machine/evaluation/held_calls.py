@@ -4,17 +4,18 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 
 from mosaik.encoding.records import NEVER
-from mosaik.errors import ConfigError
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.schedule import Timer, timers_in
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.store import TaskStore
-from mosaik.primitives.machine_record import MachineRecord, call_defaults_of
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
 from mosaik.schema.calls.members import narrowed_parts
 from mosaik.schema.calls.names import name_in
 from mosaik.schema.calls.retired import recorded_calls, retired_defaults
 from mosaik.schema.calls.tree import Pairs, tree_of
+from mosaik.schema.change import RowDoesNotFit
+from mosaik.schema.recorded import call_defaults_of
 
 
 def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
@@ -30,19 +31,19 @@ def require_held_calls_fit(
     new: MachineRecord,
     check: Callable[[], None],
 ) -> None:
-    """Raise `ConfigError`, naming the holder, if a timer, a task or a default needs what ``new`` removes.
+    """Raise `RowDoesNotFit`, naming the holder, if a timer, a task or a default needs what ``new`` removes.
 
     ``old`` is the record in force. ``check`` is called for each call, and may raise to end the search.
     """
     _require_commands_of_timers(definition, rows, new.version)
-    transition = _Transition(definition.command_calls.machine, old, new)
-    transition.require_defaults_fit()
-    for kind, name, call in _held_calls(rows) if transition.may_refuse else ():
+    removals = _Removals(definition.command_calls.machine, old, new)
+    removals.require_defaults_fit()
+    for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
         check()
         try:
-            transition.check(call)
+            removals.check(call)
         except Lacking as lacking:
-            raise ConfigError(
+            raise RowDoesNotFit(
                 f"the {kind} {name!r} holds {lacking}, which the new code removes. Let such {kind}s "
                 f"end under code that accepts them, or use `mosaik {kind} cancel`"
             ) from None
@@ -53,12 +54,12 @@ def _require_commands_of_timers(definition: Definition, rows: Rows, version: int
     for timer in timers_in(rows):
         name = name_in(timer.command)
         if name not in retired and not name.startswith("@"):
-            raise ConfigError(
+            raise RowDoesNotFit(
                 f"the command {name} was removed, but the timer {timer.key!r} would run it. Declare "
                 "it again until such timers have fired, or use `mosaik timer cancel`"
             )
         if retired.get(name, NEVER) <= version:
-            raise ConfigError(
+            raise RowDoesNotFit(
                 f"version {version} retires the command {name}, but the timer {timer.key!r} would "
                 "run it. Let such timers fire, or cancel or replace them in migrate()"
             )
@@ -73,7 +74,7 @@ def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
         yield "task", task.id, tasks.call_of(task)
 
 
-class _Transition:
+class _Removals:
     """What one record refuses of the calls that the record before it allows."""
 
     def __init__(self, machine: str, old: MachineRecord, new: MachineRecord) -> None:
@@ -104,7 +105,7 @@ class _Transition:
             try:
                 self._retirement.apply_to(new, self._narrowing.apply_to(old, default))
             except Lacking as lacking:
-                raise ConfigError(
+                raise RowDoesNotFit(
                     f"older callers leave out {new.describe(self._machine)}, and the default that it "
                     f"was added with holds {lacking}, which the new code removes. Undo that. You can "
                     f"mark the {new.noun} with Retired(), and add one with another name"
