@@ -140,7 +140,7 @@ def test_pending_call_outlives_a_removal_a_new_name_and_a_new_argument() -> None
 
 def test_code_that_could_not_read_a_pending_call_is_refused() -> None:
     harness = after_command(lambda: job.enqueue("a"), job)
-    with pytest.raises(ConfigError, match=r"argument job\(label\) was removed.*add a task"):
+    with pytest.raises(ConfigError, match=r"argument job\(label\) was removed.*Retired"):
         harness.restart(machine_of(int, task(name="job")(with_argument)))
 
 
