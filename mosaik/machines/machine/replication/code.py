@@ -17,8 +17,8 @@ from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
+from mosaik.machines.machine.evaluation.held_calls import find_timer_of
 from mosaik.machines.machine.evaluation.pending_defaults import marks_in
-from mosaik.machines.machine.evaluation.retirement import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import recording
@@ -32,6 +32,7 @@ from mosaik.primitives.machine_record import MachineRecord, with_protocol
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import (
     SchemaChange,
     Verdict,
@@ -133,7 +134,7 @@ class RowsCode(MachineCode):
             return [needs_mark(text, "Check the node that wrote it")]
 
     def _compare(self, record: MachineRecord) -> list[SchemaChange]:
-        changes = self._compare_commands(dict(record.schema), record.version, record.version)
+        changes = self._compare_commands(recorded_calls(record), record.version, record.version)
         if record.version < self.version:
             in_force = dict(self.schemas[record.version - 1])
             marked = self._compare_commands(in_force, self.version, record.version)
