@@ -6,6 +6,8 @@ no later code may give those another meaning.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from mosaik.schema.model import ClassKind, Node, StateSchema
 
 
@@ -16,11 +18,13 @@ class History(Node, frozen=True):
         former_tags: The present tag of a class, by each that it had before.
         removed_classes: The fields that each had.
         removed_members: Their values, by the tag of the enum and their name.
+        deleted_arguments: The retired parts of calls that the code has deleted; see `calls.retired`.
     """
 
     former_tags: dict[str, str] = {}
     removed_classes: dict[str, list[str]] = {}
     removed_members: dict[str, dict[str, str]] = {}
+    deleted_arguments: dict[str, str] = {}
 
     def after(self, old: StateSchema, new: StateSchema) -> History:
         """Return the history once one schema has replaced another. Both have the same tags."""
@@ -34,4 +38,5 @@ class History(Node, frozen=True):
             classes.pop(tag, None)
             known = members.get(tag, {})
             members[tag] = {name: known[name] for name in known if name not in cls.members}
-        return History(self.former_tags, classes, {tag: it for tag, it in members.items() if it})
+        members = {tag: each for tag, each in members.items() if each}
+        return replace(self, removed_classes=classes, removed_members=members)

@@ -94,10 +94,10 @@ def renamed_keys(by_tag: Mapping[str, T], renames: Renames) -> dict[str, T]:
 def renamed_history(history: History, renames: Renames) -> History:
     """Return a history that has the new tags, and the old ones among its `former_tags`."""
     former = {old: renames.get(tag, tag) for old, tag in history.former_tags.items()} | {**renames}
-    return History(
-        {old: tag for old, tag in former.items() if old != tag},
-        history.removed_classes,
-        renamed_keys(history.removed_members, renames),
+    return replace(
+        history,
+        former_tags={old: tag for old, tag in former.items() if old != tag},
+        removed_members=renamed_keys(history.removed_members, renames),
     )
 
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any
 
-from msgspec import UNSET, msgpack
+from msgspec import UNSET
 
 from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
@@ -13,7 +13,7 @@ from mosaik.encoding.records import UNVERSIONED, fields_of
 from mosaik.encoding.schema import describe_schema, described_fields
 from mosaik.encoding.wire_type import EXTRA_FIELDS, extended
 from mosaik.errors import CodecError, ConfigError
-from mosaik.schema.calls.retired import DELETED, deleted_items, retired_defaults, with_deleted
+from mosaik.schema.calls.retired import deleted_items, retired_defaults
 from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Retirement, tree_of
 
 
@@ -117,9 +117,7 @@ def omissible_defaults(
 
     That is the new parts, those that have lost their `Since`, and the ``earlier`` ones, whose paths may have
     changed. ``code`` is the schema of ``call_type`` in ``version``. It holds the default of a `Since` itself.
-    The result also has the item `DELETED`, once the line of a retired part was deleted.
     """
-    recorded = with_deleted(recorded, earlier)
     deleted = deleted_items(recorded, code)
     pairs = Pairs(tree_of(recorded), tree_of({**code, **deleted}))
     defaults = added_defaults(call_type, version, pairs, earlier)
@@ -129,6 +127,4 @@ def omissible_defaults(
     for part, default in retired_defaults(tree_of(code)).items():
         if defaults.get(part.path, default) != default:  # It can stand for no other value now.
             del defaults[part.path]
-    if deleted:
-        defaults[DELETED] = msgpack.encode(deleted)
     return defaults

@@ -89,8 +89,7 @@ class Editor:
             raise CodecError(f"not a {self._kind} of {self._machine}: {error}") from error
         return call if edited == call else edited
 
-    def apply_to(self, part: Part, value: Any) -> Any:
-        """Do `apply` for the encoded value of one part."""
+    def _part(self, part: Part, value: Any) -> Any:
         if part not in self._relevant:
             return value
         is_map, items = split_encoded(value)
@@ -109,7 +108,7 @@ class Editor:
         for at, item in enumerate(items):
             step = ("key", "value")[at % 2] if is_map else "item"
             inner = part.items.get(step) or part.items.get(str(at))
-            edited.append(item if inner is None else self.apply_to(inner, item))
+            edited.append(item if inner is None else self._part(inner, item))
         return _joined(edited, is_map=is_map)
 
     def _record(self, record: Record, items: list[Any]) -> bytes:
@@ -123,7 +122,7 @@ class Editor:
             if part in edits.fill and (not is_array or key == len(values)):
                 values.setdefault(key, edits.fill[part])
             if key in values:
-                values[key] = self.apply_to(part, values[key])
+                values[key] = self._part(part, values[key])
         for key, part in reversed(fields):
             if key not in values:
                 continue
@@ -151,7 +150,7 @@ class Editor:
             return True
         default = self._edits.omit.get(part)
         # The default's own class may have gained parts.
-        return default is not None and _is_same(part, value, self.apply_to(part, default))
+        return default is not None and _is_same(part, value, self._part(part, default))
 
 
 def _in_declared_order(record: Record, keys: list[str], filled: set[str]) -> list[str]:

@@ -11,33 +11,17 @@ on which members agree; see `recorded_calls`. Code without the line drops the pa
 """
 
 from collections.abc import Mapping
-from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Part, Tree, tree_of
-from mosaik.schema.recorded import call_defaults_of
-
-#: The name among the recorded defaults of calls that holds the items of the deleted parts.
-DELETED: Final = "@deleted"
+from mosaik.schema.recorded import read_record
 
 
 def recorded_calls(record: MachineRecord) -> dict[str, str]:
     """Return the schema of the calls in a record, including the deleted parts."""
-    return with_deleted(dict(record.schema), call_defaults_of(record))
-
-
-def paths_in_force(record: MachineRecord) -> set[str]:
-    """Return the names that a recorded default of a call can have, unless it is that of a pending part."""
-    return {DELETED, *recorded_calls(record)}
-
-
-def with_deleted(schema: Mapping[str, str], defaults: Mapping[str, bytes]) -> dict[str, str]:
-    """Do `recorded_calls` for the schema and the defaults of calls that a record has."""
-    deleted = msgspec.msgpack.decode(defaults.get(DELETED, b"\x80"), type=dict[str, str])
-    return {**schema, **deleted}
+    return dict(record.schema) | read_record(record).history.deleted_arguments
 
 
 def deleted_items(recorded: Mapping[str, str], code: Mapping[str, str]) -> dict[str, str]:

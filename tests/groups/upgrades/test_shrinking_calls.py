@@ -168,17 +168,21 @@ def test_wide_call_is_refused_and_never_converted(removal: str, is_recorded: boo
         harness._runner.commands.admit(wide)
 
 
-def test_narrowing_waits_for_a_recorded_default_that_does_not_fit() -> None:
+def test_call_that_relies_on_a_wider_recorded_default_is_waited_for_and_then_refused() -> None:
     def with_argument(line: str) -> Any:
         return release(SOURCE, ("times: int = 1", f"times: int = 1, {line}")).Shop
 
     harness: Any = MachineHarness(OLD.Shop)
-    harness.restart(with_argument("to: str | None = None"))
-    harness.restart(with_argument("to: str = ''"), rollout=True)
-    with pytest.raises(ConfigError, match=r"older callers leave out Shop.put\(to\)"):
-        harness.upgrade()
-    harness.restart(with_argument("to: Annotated[str | None, Retired()] = None, who: str = ''"))
-    harness.restart(with_argument("who: str = ''"))
+    harness.execute(OLD.hold("timer"))
+    older = harness._runner.next_timer().command
+    harness.restart(wide := with_argument("to: str | None = None"))
+    with pytest.raises(ConfigError, match=r"timer .* holds None in the type of Shop.put\(to\)"):
+        harness.restart(with_argument("to: str = ''"))
+    harness.restart(wide)
+    harness.advance(60)
+    harness.restart(with_argument("to: str = ''"))
+    with pytest.raises(VersionNotInForce):
+        harness._runner.commands.admit(older)
 
 
 def test_timer_keeps_an_integer_that_a_float_would_round() -> None:
@@ -408,8 +412,8 @@ BUGS: dict[str, tuple[Change, Callable[[], None]]] = {
         partial(_waits, "member", "timer"),
     ),
     "ignores defaults": (
-        skips(held_calls._Removals.require_defaults_fit),
-        test_narrowing_waits_for_a_recorded_default_that_does_not_fit,
+        edits(held_calls._Removals.__init__, "fill=implied, ", ""),
+        test_call_that_relies_on_a_wider_recorded_default_is_waited_for_and_then_refused,
     ),
     "lets _missing_ convert": (
         returns(editor._is_unlisted, False),

@@ -31,13 +31,12 @@ def require_held_calls_fit(
     new: MachineRecord,
     check: Callable[[], None],
 ) -> None:
-    """Raise `RowDoesNotFit`, naming the holder, if a timer, a task or a default needs what ``new`` removes.
+    """Raise `RowDoesNotFit`, naming the holder, if a timer or a task needs what ``new`` removes.
 
     ``old`` is the record in force. ``check`` is called for each call, and may raise to end the search.
     """
     _require_commands_of_timers(definition, rows, new.version)
     removals = _Removals(definition.command_calls.machine, old, new)
-    removals.require_defaults_fit()
     for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
         check()
         try:
@@ -80,15 +79,12 @@ class _Removals:
     def __init__(self, machine: str, old: MachineRecord, new: MachineRecord) -> None:
         before, after = tree_of(recorded_calls(old)), tree_of(recorded_calls(new))
         added = call_defaults_of(old)
-        self._machine = machine
-        self._pairs = Pairs(before, after)
-        self._defaults = call_defaults_of(new)
         implied = {
             part: value
             for part in before.parts.values()
             if (value := part.omitted or added.get(part.path))
         }
-        narrower, pinned = narrowed_parts(self._pairs), retired_defaults(after)
+        narrower, pinned = narrowed_parts(Pairs(before, after)), retired_defaults(after)
         editor = partial(Editor, machine, "command")
         self._narrowing = editor(before, Edits(fill=implied, narrower=narrower))
         self._retirement = editor(after, Edits(pinned=pinned))
@@ -97,16 +93,3 @@ class _Removals:
     def check(self, call: bytes) -> None:
         """Raise `Lacking` unless a call fits, with the defaults that it leaves out."""
         self._retirement.apply(self._narrowing.apply(call))
-
-    def require_defaults_fit(self) -> None:
-        for old, new in self._pairs.parts:
-            if (default := self._defaults.get(new.path)) is None:
-                continue
-            try:
-                self._retirement.apply_to(new, self._narrowing.apply_to(old, default))
-            except Lacking as lacking:
-                raise RowDoesNotFit(
-                    f"older callers leave out {new.describe(self._machine)}, and the default that it "
-                    f"was added with holds {lacking}, which the new code removes. Undo that. You can "
-                    f"mark the {new.noun} with Retired(), and add one with another name"
-                ) from None

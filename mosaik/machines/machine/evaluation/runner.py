@@ -91,7 +91,7 @@ from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.retired import paths_in_force
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.recorded import call_defaults_of, is_typed, read_record, structure_of
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -707,7 +707,7 @@ class Runner:
 
 
 def _has_pending_arguments(record: MachineRecord) -> bool:
-    return not call_defaults_of(record).keys() <= paths_in_force(record)
+    return not call_defaults_of(record).keys() <= recorded_calls(record).keys()
 
 
 def _succeeded(result: int | None, changes: list[Change]) -> Evaluated:

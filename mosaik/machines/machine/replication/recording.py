@@ -38,7 +38,7 @@ from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
-from mosaik.schema.calls.retired import paths_in_force, recorded_calls
+from mosaik.schema.calls.retired import deleted_items, recorded_calls
 from mosaik.schema.calls.tree import Pairs, tree_of
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import StateSchema
@@ -77,15 +77,16 @@ def successor(
         new.stored.attributes,
         [each for each in new.fields() if each.is_in_force and each.key in needed],
     )
-    calls, earlier = dict(previous.schema), old.defaults.arguments
-    arguments = {path: earlier[path] for path in earlier.keys() - paths_in_force(previous)}
+    calls, earlier = recorded_calls(previous), old.defaults.arguments
+    arguments = {path: earlier[path] for path in earlier.keys() - calls.keys()}
     arguments |= omissible_defaults(
         definition.command_type, structure.version, calls, dict(structure.schema), earlier
     )
+    history = old.history.after(old.stored, new.stored)
     contents = replace(
         read_record(structure),
         defaults=replace(encoded, arguments=arguments),
-        history=old.history.after(old.stored, new.stored),
+        history=replace(history, deleted_arguments=deleted_items(calls, dict(structure.schema))),
         revision=before.revision + (structure_of(structure) != structure_of(previous)),
     )
     return with_contents(structure, contents)
@@ -111,7 +112,7 @@ def _without_unused(
     definition: Definition, record: MachineRecord, marks: Container[str]
 ) -> RowSchema:
     """Return a record's schema without the defaults that are not in force and have no mark."""
-    schema, calls = definition.row_schema(record), paths_in_force(record)
+    schema, calls = definition.row_schema(record), recorded_calls(record)
     if not is_typed(record):  # A leader of mosaik 0.11 sets no marks.
         return schema
     defaults, parts = schema.defaults, _parts_of(schema.stored)
