@@ -19,12 +19,13 @@ Most cells need no walk. A cell can be in the difference only if the type of its
 it names a header whose class is.
 """
 
-from collections.abc import Callable, Iterable, Mapping
-from functools import partial
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from functools import cached_property, partial
 from typing import Any, Final
 
 from mosaik.machines.machine.cells import HEADERS, find_header
 from mosaik.machines.machine.checks.misfits import Inspector, Misfit
+from mosaik.machines.machine.checks.outline import Outliner
 from mosaik.machines.machine.checks.stored import Stored, header_ids, parse
 from mosaik.machines.machine.rows.collection import Cell, Row, split_key
 from mosaik.machines.machine.rows.store import INDEXED, Rows
@@ -65,6 +66,12 @@ class Difference:
         }
         #: Each header by its id, and whether its values can be in the difference.
         self._headers: dict[bytes, tuple[Header, bool]] = {}
+        #: The attribute, its container and the outlines of each row that was found to fit.
+        self._fitting: dict[Hashable, None] = {}
+
+    @cached_property
+    def _outliner(self) -> Outliner:
+        return Outliner(each.schema for each in (self._narrow, self._wide) if each is not None)
 
     def concerns(self, name: str, rows: Rows) -> bool:
         """Return False if an attribute certainly has no such value. It reads only the headers."""
@@ -81,13 +88,23 @@ class Difference:
         if kind == INDEXED and key and type(key) is bytes:
             key = split_key(key)[1]
         cells = [_tokens(key), _tokens(value)]
+        outlines = [*map(self._outliner.outline, cells)]
+        if (known := (name, row and container, *outlines)) in self._fitting:
+            return None
+        misfit = self._find_in_cells(name, None if row is None else container, cells, header_of)
+        if misfit is None and None not in outlines:
+            remember(self._fitting, known, None)
+        return misfit
+
+    def _find_in_cells(
+        self, name: str, container: Cell, cells: list[list[Any]], header_of: HeaderOf
+    ) -> Misfit | None:
         if name not in self._attributes:
             ids = [*header_ids(cells[0]), *header_ids(cells[1])]
             if not self._has_suspect(ids, header_of):
                 return None
         key, stored = (self._parse(each, header_of) for each in cells)
-        if row is not None:
-            assert type(container) is bytes
+        if type(container) is bytes:
             stored = _holding(self._parse(unpack(container), header_of).header, key, stored)
         label = self._narrow.schema.attributes.get(name, Attribute()).label
         return self._find(stored, label or name, lambda schema: schema.attributes.get(name))

@@ -75,6 +75,8 @@ def test_value_is_found_only_if_the_narrow_type_lacks_it(
 ) -> None:
     assert not misfit(wide, narrow, fitting)
     assert misfit(wide, narrow, value) == text
+    # A row that fits must not vouch for the next.
+    assert misfit(deque[wide], deque[narrow], deque([fitting, value]))
 
 
 def test_value_that_neither_type_allows_is_no_obstacle_and_hides_none() -> None:

@@ -1,0 +1,51 @@
+"""The *outline* of a cell: its tokens with a class in place of each atom whose value cannot matter.
+
+Cells with equal outlines fit the same types, and most tables have few outlines. So most rows need no walk.
+"""
+
+from ast import literal_eval
+from collections.abc import Hashable, Iterable
+from typing import Any, Final
+
+from mosaik.schema.model import ClassKind, Constant, EnumValue, StateSchema
+
+#: It bounds the memory of an outline to a few KiB.
+_MAX_TOKENS: Final = 128
+
+
+class Outliner:
+    """Knows the values that some schemas name: those of literals, and the keys that stand for fields.
+
+    The header of an enum's member names it, so its value need not be among them.
+    """
+
+    def __init__(self, schemas: Iterable[StateSchema]) -> None:
+        self._named: set[Any] | None
+        try:
+            self._named = {value for each in schemas for value in _named_values(each)}
+        except (SyntaxError, ValueError):
+            self._named = None
+
+    def outline(self, tokens: list[Any]) -> Hashable | None:
+        """Return the outline of an unpacked cell, or None if it must be walked in any case."""
+        if (named := self._named) is None or len(tokens) > _MAX_TOKENS:
+            return None
+        parts: list[Any] = [tokens[-1]]
+        for token in tokens:
+            cls = token.__class__
+            parts.append(tuple(token) if cls is list else (cls, token) if token in named else cls)
+        return tuple(parts)
+
+
+def _named_values(schema: StateSchema) -> Iterable[Any]:
+    """Raise `ValueError` or `SyntaxError` if they cannot be listed."""
+    for cls in schema.classes.values():
+        yield from cls.fields
+    for each in schema.reachable(it.type for it in schema.attributes.values()):
+        if isinstance(each, Constant) and isinstance(each.of, str):
+            yield literal_eval(each.value)
+        elif isinstance(each, EnumValue):
+            cls = schema.classes[each.name]
+            if cls.kind is ClassKind.FLAG:
+                raise ValueError("any combination of flags is a value")
+            yield from (literal_eval(member.value) for member in cls.members.values())
