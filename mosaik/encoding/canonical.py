@@ -11,11 +11,15 @@ from dataclasses import fields, is_dataclass
 from typing import Any, Final, get_origin
 
 import msgspec
-from msgspec import inspect
+from msgspec import Raw, inspect
 
 from mosaik.encoding.records import DICTS, is_attrs_class, is_model
 from mosaik.encoding.type_info import type_info, walk
 
+_decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
+#: The size of a map's header by its first byte.
+MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
+_ARRAY_HEADERS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 #: Scalar types, which have only one encoding.
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
 _UNORDERED: Final = (
@@ -81,15 +85,13 @@ def _sorted_copy(
     items: Any = value
     if isinstance(value, set | frozenset):
         each = sorted(encode_canonical(item, encode, adapt) for item in items)
-        return msgspec.Raw(container_header(0x90, 0xDC, len(each)) + b"".join(each))
+        return Raw(container_header(0x90, 0xDC, len(each)) + b"".join(each))
     if isinstance(value, DICTS):
         pairs = sorted(
             (encode_canonical(key, encode, adapt), encode_canonical(of, encode, adapt))
             for key, of in items.items()
         )
-        return msgspec.Raw(
-            container_header(0x80, 0xDE, len(pairs)) + b"".join(map(b"".join, pairs))
-        )
+        return Raw(container_header(0x80, 0xDE, len(pairs)) + b"".join(map(b"".join, pairs)))
     if isinstance(value, list | tuple):
         if _PLAIN.issuperset(map(type, items)):
             return items
@@ -133,3 +135,16 @@ def container_header(short: int, long: int, count: int) -> bytes:
     return (
         struct.pack(">BH", long, count) if count < 1 << 16 else struct.pack(">BI", long + 1, count)
     )
+
+
+def split_encoded(encoded: Any) -> tuple[bool, list[Raw] | None]:
+    """Return whether an encoded value is a map, and its encoded items, or None if it is a scalar.
+
+    The keys and values of a map alternate. A key may be a record, which no dict can hold.
+    """
+    view = memoryview(encoded)
+    if view[0] not in MAP_HEADERS:
+        return False, _decode_array(view) if view[0] in _ARRAY_HEADERS else None
+    size = MAP_HEADERS[view[0]]
+    count = int.from_bytes(view[1:size]) if size > 1 else view[0] & 0x0F
+    return True, _decode_array(container_header(0x90, 0xDC, 2 * count) + view[size:])

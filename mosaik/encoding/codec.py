@@ -21,10 +21,10 @@ from msgspec import Raw, inspect
 
 from mosaik.encoding.annotations import check_since, class_in
 from mosaik.encoding.canonical import (
-    container_header,
     encode_canonical,
     has_fixed_order,
     may_lack_fields,
+    split_encoded,
     with_all_fields,
 )
 from mosaik.encoding.clocks import find_note, is_changed_by_msgspec
@@ -32,7 +32,9 @@ from mosaik.encoding.conversion import Convert, from_wire, to_wire
 from mosaik.encoding.digest import Digest
 from mosaik.encoding.records import is_model, is_record
 from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.renaming import Renamer, encode_untyped, renamer_of
 from mosaik.encoding.round_trip import describe_loss, equal, hides_changes
+from mosaik.encoding.stored_names import check_stored_names
 from mosaik.encoding.type_info import (
     Record,
     added_fields,
@@ -58,10 +60,6 @@ from mosaik.errors import CodecError, FrameTooLarge
 T = TypeVar("T")
 
 _decode_any: Final = msgspec.msgpack.Decoder().decode
-_decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
-#: The size of a map's header by its first byte.
-_MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
-_ARRAY_HEADERS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 _find_zone: Final = re.compile(rb"[\dZ]\[").search
 _ANY: Final = inspect.AnyType()
 _find_timestamp: Final = re.compile(rb"[\xd6\xd7\x0c]\xff").search
@@ -148,19 +146,6 @@ class UnknownFields:
             )
         for field, item in zip(fields, items, strict=False):
             self._check(field.type, item, f"{path}.{field.name}")
-
-
-def split_encoded(encoded: Any) -> tuple[bool, list[Raw] | None]:
-    """Return whether an encoded value is a map, and its encoded items, or None if it is a scalar.
-
-    The keys and values of a map alternate. A key may be a record, which no dict can hold.
-    """
-    view = memoryview(encoded)
-    if view[0] not in _MAP_HEADERS:
-        return False, _decode_array(view) if view[0] in _ARRAY_HEADERS else None
-    size = _MAP_HEADERS[view[0]]
-    count = int.from_bytes(view[1:size]) if size > 1 else view[0] & 0x0F
-    return True, _decode_array(container_header(0x90, 0xDC, 2 * count) + view[size:])
 
 
 def to_plain(value: Any) -> Any:
@@ -271,6 +256,7 @@ class _Analysis(NamedTuple):
     #: The records of a union that can hold no time, and those that have no part of type `Any`.
     timeless: frozenset[type] = frozenset()
     fully_typed: frozenset[type] = frozenset()
+    renamer: Renamer | None = None
 
 
 def _decoder(wire: Any, info: inspect.Type) -> Convert:
@@ -359,10 +345,13 @@ def _analyse(of: Any) -> _Analysis:
                 "or a dataclass, or carry it as the text, number or bytes that it can be made from"
             )
     check_since(of)
+    check_stored_names(of)
     convert = to_wire(info)
     trust_equality = not any(map(hides_changes, walk(info)))
     canonical = convert and to_wire(info, canonical=True)
-    plain = _Analysis(_decoder(wire, info), convert, canonical, trust_equality)
+    plain = _Analysis(
+        _decoder(wire, info), convert, canonical, trust_equality, renamer=renamer_of(info)
+    )
     return _with_zones(of, plain) if is_extended(of) else plain
 
 
@@ -397,6 +386,10 @@ class Codec(Generic[T]):
         if analysis.with_zones is not None:
             self._encode = _zone_encoder(analysis, self._encoder.encode)
         self._decode: Callable[[Any], T] = analysis.decode
+        self._renamer = analysis.renamer
+        if self._renamer is not None:
+            self._encode = _chained(self._encode, self._renamer.to_stored)
+            self._decode = _chained(self._renamer.to_code, self._decode)
         search = UnknownFields(type_info(self.of)) if strict else None
         self._unknown = search if search and search.are_possible else None
         self._later: dict[int, UnknownFields] = {}
@@ -447,13 +440,16 @@ class Codec(Generic[T]):
         if (convert := self._to_wire if keep_zones else convert) is not None:
             value = convert(value)
         try:
-            return self._encode_sorted(value, keep_zones=keep_zones)
+            encoded = self._encode_sorted(value, keep_zones=keep_zones)
         except OverflowError as error:
             raise CodecError(
                 f"a value is out of range ({error}); a datetime must be within the years 1 to 9999 in UTC"
             ) from error
+        return encoded if self._renamer is None else self._renamer.to_canonical(encoded)
 
     def _encode_sorted(self, value: T, *, keep_zones: bool) -> bytes:
+        if self.of is Any:
+            return encode_untyped(value, self._encoder.encode)
         if keep_zones and self._may_lack_fields:
             return encode_canonical(value, self._encoder.encode, with_all_fields)
         if self._ordered is None:
@@ -483,6 +479,8 @@ class Codec(Generic[T]):
     def appender(self) -> Callable[[T, bytearray, int], None]:
         """Return msgspec's `encode_into`, for tight loops. It applies no limit and wraps no error."""
         encode_into, convert = self._encoder.encode_into, self._to_wire
+        if self._renamer is not None:
+            convert = _chained(self._encode, Raw)
         if convert is None:
             return encode_into
         return lambda value, buffer, offset: encode_into(convert(value), buffer, offset)
@@ -564,7 +562,7 @@ class Codec(Generic[T]):
         except Exception:  # noqa: BLE001 - `__post_init__` may store anything in a field
             is_complete = False
         if not is_complete:
-            unknown.check(encoded)
+            unknown.check(encoded if self._renamer is None else self._renamer.to_code(encoded))
 
 
 class PlainCodec(Codec[T]):

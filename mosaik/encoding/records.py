@@ -11,7 +11,7 @@ import copy
 import dataclasses
 import sys
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import date, time
 from enum import Enum
@@ -188,7 +188,12 @@ def stored_name_of(annotation: Any, name: str) -> str:
 def stored_member_name(member: Enum) -> str:
     """Return the name that the log has for a member of an enum."""
     renamed: dict[str, str] = getattr(type(member), "__stored_as__", {})
-    return renamed.get(member.name, member.name)
+    return renamed_member(member.name, renamed) if renamed else member.name
+
+
+def renamed_member(name: str, renamed: Mapping[str, str]) -> str:
+    """Translate the name of an enum's member. That of a combination of flags is "A|B"."""
+    return name and "|".join(renamed.get(each, each) for each in name.split("|"))
 
 
 def is_model(cls: Any) -> bool:

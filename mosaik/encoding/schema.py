@@ -22,6 +22,7 @@ from mosaik.encoding.annotations import (
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.labels import constants_of, encoded_default, label_of
 from mosaik.encoding.records import DICTS, fields_of, is_default, is_model, since_of
+from mosaik.encoding.renaming import stored_key
 from mosaik.encoding.type_info import (
     Record,
     added_fields,
@@ -187,7 +188,8 @@ class _Describer:
         self._paths[id(part)] = path or _ROOT
         added = added_fields(part)
         config = getattr(class_of(part), "__struct_config__", None)
-        for position, field in sorted(enumerate(part.fields), key=lambda it: it[1].encode_name):
+        keyed = {stored_key(part, it): (at, it) for at, it in enumerate(part.fields)}
+        for key, (position, field) in sorted(keyed.items()):
             note = f", at position {position}" if is_positional(part) else ""
             # A default gives the meaning of a value only if the encoding can leave the field out.
             if field.name in added:
@@ -200,8 +202,8 @@ class _Describer:
             elif _may_be_absent(part, field):
                 note += ", optional"
             if field.name != UNSET_FIELDS:
-                self.fields[_join(path, field.encode_name)] = class_of(part), field.name
-                yield from self.describe(field.type, _join(path, field.encode_name), note)
+                self.fields[_join(path, key)] = class_of(part), field.name
+                yield from self.describe(field.type, _join(path, key), note)
         # Repeating records that contain each other would take exponential time.
         if id(part) not in self._recursive:
             del self._paths[id(part)]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, get_args
 
 from blake3 import blake3
 
+from mosaik.encoding.annotations import bare_type
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods
@@ -127,9 +128,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
                 )
         cls.__definition = cls.__define(())
         for each, attribute in cls.__definition.state.attributes.items():
-            default = getattr_static(cls, each, attribute.initial())
-            if not isinstance(default, StateDescriptor):
-                type.__setattr__(cls, each, StateDescriptor(each, default))
+            default = getattr_static(cls, attribute.label, attribute.initial())
+            if isinstance(default, StateDescriptor):
+                if default.name == each:
+                    continue
+                default = default.default
+            type.__setattr__(cls, attribute.label, StateDescriptor(attribute.label, each, default))
         for each in set(dir(cls)) - cls.__definition.local:
             if not is_internal(each):
                 require_immutable_member(f"{cls.__name__}.{each}", getattr_static(cls, each))
@@ -179,7 +183,9 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         """Return the settings, the attributes, and under one further name the timers and events."""
         runner = self._mosaik_runner
         attributes = self.__definition.state.attributes
-        state = {name: runner.export(name) for name, it in attributes.items() if it.index is None}
+        state = {
+            it.label: runner.export(name) for name, it in attributes.items() if it.index is None
+        }
         entries = attributes_of(self)
         settings = {name: it for name, it in entries.items() if it is not self.__definition}
         if names := self.__definition.local:
@@ -191,8 +197,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             self.__specialize(types)
         self.restore(state[RUNNER])
         for name, value in state.items():
-            if name in self.__definition.state.attributes:
-                self._mosaik_runner.set(name, value)
+            if stored := self.__definition.stored_names.get(name):
+                self._mosaik_runner.set(stored, value)
             elif name == _LOCAL:
                 for local in value.values.items():
                     object.__setattr__(self, *local)
@@ -202,8 +208,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
     if not TYPE_CHECKING:  # With `__setattr__`, type checkers would accept any assignment.
 
         def __setattr__(self, name: str, value: Any) -> None:
-            if name in self.__definition.state.attributes:
-                self._mosaik_runner.set(name, value)
+            if stored := self.__definition.stored_names.get(name):
+                self._mosaik_runner.set(stored, value)
             elif name == "__orig_class__":
                 # `Cache[str, int]()` assigns this after `__init__`.
                 self.__specialize(get_args(value))
@@ -241,7 +247,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
 
     def __require_immutable_settings(self) -> None:
         """Check what `vars(self)` or `object.__setattr__` has stored, as a frozen dataclass does."""
-        declared = self.__definition.state.attributes
+        declared = self.__definition.stored_names
         for name, value in attributes_of(self).items():
             if not (is_internal(name) or name in declared or self.__is_exempt(name, value)):
                 require_immutable(f"{type(self).__name__}.{name}", value, self)
@@ -370,7 +376,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         """A tuple of all result types, and of the state's types, whose values a result may hold."""
         definition = self.__definition
         handlers = (*definition.commands.values(), *definition.queries.values())
-        state = (each.of for each in definition.state.attributes.values())
+        state = (bare_type(each.of) for each in definition.state.attributes.values())
         return _tuple_of(Any, *(each.result_type for each in handlers), *state)
 
     def signature(self) -> Digest:

@@ -15,8 +15,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
-from mosaik.encoding.canonical import container_header
-from mosaik.encoding.codec import split_encoded
+from mosaik.encoding.canonical import container_header, split_encoded
 from mosaik.encoding.wire_type import UNSET_FIELDS
 from mosaik.errors import CodecError
 from mosaik.schema.calls.names import describe_call, name_in

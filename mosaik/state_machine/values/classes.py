@@ -32,7 +32,14 @@ from mosaik.encoding.records import (
     is_model,
     is_record,
     private_fields_of,
+    renamed_member,
     retired_of,
+)
+from mosaik.encoding.stored_names import (
+    check_stored_names,
+    describe_collision,
+    inverted,
+    stored_names,
 )
 from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import allows_extra, validated_class
@@ -85,6 +92,10 @@ def declared_by(types: Iterable[Any], retired_by: int = 0) -> Iterable[Any]:
 
 def require_storable(of: Any) -> None:
     """Raise `CodecError`, with the field's path and a remedy, unless a type's values can be saved."""
+    try:
+        check_stored_names(of)
+    except TypeError as error:
+        raise CodecError(str(error)) from error
     for path, part, cls in classes_within(of):
         if problem := _unstorable(part, cls):
             raise CodecError(f"at {path}: {problem}" if path else problem)
@@ -192,7 +203,7 @@ def has_identity(cls: Any) -> bool:
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
-    """The saved description of a class and of the parts of its values.
+    """The saved description of a class and of the parts of its values. All names are the stored ones.
 
     Attributes:
         name: The name of the class, or of the function for `is_factory`.
@@ -212,6 +223,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 
 class Layout(NamedTuple):
     """How to build a value from the parts that follow a header. The class may have changed since.
+
+    Fields and members of enums have their names in the code.
 
     Attributes:
         added: The fields that the saved parts lack, which get their defaults.
@@ -333,7 +346,8 @@ class Classes:
             name, module = self.name(cls)
             fields = names if issubclass(cls, Enum) else _field_names(cls)
             fields = tuple(each for each in fields if each not in omitted)
-            encoded = _encode_header(Header(name, module, fields, names, has_identity(cls)))
+            header = Header(name, module, fields, names, has_identity(cls))
+            encoded = _encode_header(_translated(header, cls, to_stored=True))
             if self.layout(encoded).shape.cls is not cls:
                 raise UnsupportedValue(f"two classes are named {cls.__qualname__}; rename one")
             remember(self._headers, key, encoded)
@@ -387,6 +401,7 @@ class Classes:
         assert shape is not None
         if header.is_factory:
             return Layout(_Factory(shape.cls), ())
+        header = _translated(header, shape.cls, to_stored=False)
         names = tuple(map(sys.intern, header.names))
         if not is_record(shape.cls):
             return Layout(shape, names, header.has_identity)
@@ -429,6 +444,20 @@ class Classes:
                 "renamed, set its __tag__ to the old name"
             )
         return found[0]
+
+
+def _translated(header: Header, cls: Any, *, to_stored: bool) -> Header:
+    """Return a header with the stored names in place of those in the code, or the reverse."""
+    if not (stored := stored_names(cls)):
+        return header
+    renamed = stored if to_stored else inverted(stored)
+    fields = tuple(renamed_member(each, renamed) for each in header.fields)
+    names = tuple(renamed_member(each, renamed) for each in header.names)
+    # An attribute that is no field must not take the place of one.
+    taken = {*stored.values()} - {*stored} if to_stored else {*stored} - {*stored.values()}
+    for name in taken.intersection(header.names).difference(header.fields):
+        raise UnsupportedValue(describe_collision(cls, name))
+    return msgspec.structs.replace(header, fields=fields, names=names)
 
 
 def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:

@@ -17,14 +17,15 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.encoding.canonical import container_header, encode_canonical
+from mosaik.encoding.canonical import container_header, split_encoded
 from mosaik.encoding.clocks import (
     find_note,
     is_changed_by_msgspec,
     read_clock,
     write_clock,
 )
-from mosaik.encoding.codec import Codec, split_encoded, to_plain
+from mosaik.encoding.codec import Codec, to_plain
+from mosaik.encoding.renaming import encode_untyped
 from mosaik.encoding.text_classes import is_text_class
 from mosaik.encoding.text_form import labelled_text
 from mosaik.encoding.type_info import is_any, type_info, walk
@@ -64,7 +65,7 @@ _encode_plain: Final = msgspec.msgpack.Encoder(enc_hook=_to_supported).encode
 
 def encode_event_value(value: object) -> bytes:
     """Encode the value of an event. It raises as msgspec does."""
-    return encode_canonical(value, encode=_encode_plain, adapt=_as_text)
+    return encode_untyped(value, _encode_plain, _as_text)
 
 
 class EventDecoder:

@@ -80,7 +80,10 @@ def _as_model(cls: Any, parts: dict[str, Any], fields_set: Names | None) -> dict
     others = [name for name in parts if name not in cls.model_fields and name[:1] != "_"]
     extra = {name: parts.pop(name) for name in others} if allows_extra(cls) else None
     if fields_set is None:
-        fields_set = (*(name for name in parts if name in cls.model_fields), *(extra or ()))
+        fields_set = (
+            *(it.stored_name for it in fields_of(cls) if it.name in parts),
+            *(extra or ()),
+        )
     parts[FIELDS_SET] = fields_set
     if not cls.__pydantic_root_model__:
         parts[EXTRA] = extra

@@ -18,6 +18,7 @@ from typing import Any, Final, Literal, get_args
 from uuid import UUID
 
 from mosaik.encoding.annotations import bare_type, class_in, union_members
+from mosaik.encoding.records import stored_member_name
 from mosaik.primitives.ids import Digest, PeerId
 
 #: Ends a text, a whole number or a tuple. It sorts before every kind.
@@ -139,7 +140,7 @@ def _other(key: Any) -> bytes:
         return _DATE + key.toordinal().to_bytes(3)
     if isinstance(key, Enum):
         is_simple = type(key.value) in (int, str, bytes, float, bool)
-        return MEMBER + place_of(key.value if is_simple else (key.name,))
+        return MEMBER + place_of(key.value if is_simple else (stored_member_name(key),))
     hash(key)  # Python's own error is the best one for a list.
     what = "NaN" if isinstance(key, float) else f"a {type(key).__name__}"
     raise UnsupportedKey(

@@ -13,7 +13,7 @@ from __future__ import annotations
 import sys
 import types
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from datetime import date, datetime, time, timedelta, timezone
@@ -38,6 +38,7 @@ from mosaik.encoding.records import (
     is_object_class,
 )
 from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.stored_names import describe_collision, inverted, stored_names
 from mosaik.encoding.text_classes import (
     SECRET,
     from_text,
@@ -339,7 +340,7 @@ class _Object(Shape):
         self._slots: dict[str, Any] = {
             name: each
             for base in cls.__mro__[::-1]
-            for name, each in vars(base).items()
+            for name, each in _in_stored_order(vars(base), stored_names(cls))
             if isinstance(each, types.MemberDescriptorType)
             and name not in self._derived
             and not _is_hidden(cls, name)
@@ -445,6 +446,36 @@ class _Model(_Object):
         return model
 
 
+class _RenamedModel(_Model):
+    """A model with `StoredAs`. Its part `FIELDS_SET` has the stored names."""
+
+    def __init__(self, cls: Any) -> None:
+        super().__init__(cls)
+        self._to_stored = stored_names(cls)
+        self._to_code = inverted(self._to_stored)
+
+    def split(self, value: Any) -> Split:
+        names, parts = super().split(value)
+        return names, self._translated(names, parts, self._to_stored)
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        return super().build(empty, names, self._translated(names, parts, self._to_code))
+
+    def refill(self, value: Any, names: Names, parts: Sequence[Any]) -> None:
+        super().refill(value, names, self._translated(names, parts, self._to_code))
+
+    def _translated(
+        self, names: Names, parts: Sequence[Any], renamed: Mapping[str, str]
+    ) -> Sequence[Any]:
+        given = dict(zip(names, parts, strict=True))
+        for name in given.get(EXTRA) or ():
+            if name in self._to_code:
+                raise UnsupportedValue(describe_collision(self.cls, name))
+        if FIELDS_SET in given:
+            given[FIELDS_SET] = tuple(sorted(renamed.get(it, it) for it in given[FIELDS_SET]))
+        return tuple(given.values())
+
+
 class _Struct(_Object):
     """msgspec creates a struct only through its constructor, which calls `__post_init__`."""
 
@@ -490,6 +521,15 @@ def cached_properties(cls: Any) -> list[str]:
         if fill and (replaced := signature(fill).parameters.get("cached_properties")):
             names += replaced.default
     return names
+
+
+def _in_stored_order(
+    members: Mapping[str, Any], stored: Mapping[str, str]
+) -> Iterable[tuple[str, Any]]:
+    """Python sorts the slots of a class by name, so a rename would change the order of the parts."""
+    if stored.keys().isdisjoint(members):
+        return members.items()
+    return sorted(members.items(), key=lambda it: stored.get(it[0], it[0]))
 
 
 def _is_hidden(cls: Any, slot: str) -> bool:
@@ -593,4 +633,6 @@ def shape_of(cls: Any) -> Shape | None:
     )
     if is_native or not is_object_class(cls):
         return None
-    return _Model(cls) if is_model(cls) else _Object(cls)
+    if is_model(cls):
+        return _RenamedModel(cls) if stored_names(cls) else _Model(cls)
+    return _Object(cls)

@@ -36,6 +36,7 @@ from msgspec.msgpack import Ext
 
 from mosaik.encoding.chunks import drain
 from mosaik.encoding.records import fields_of, is_record
+from mosaik.encoding.stored_names import stored_names
 from mosaik.errors import CodecError
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes, Layout, has_identity
 from mosaik.state_machine.values.copying import copy_value
@@ -43,6 +44,7 @@ from mosaik.state_machine.values.forms import class_defaults, convert, in_field_
 from mosaik.state_machine.values.object_state import states_within
 from mosaik.state_machine.values.shapes import (
     ATOMS,
+    EXTRA,
     FIELDS_SET,
     PRIVATE,
     Names,
@@ -265,7 +267,8 @@ class Writer:
                 it for it in later if it not in given or self._omit(given[it], later[it])
             )
             if FIELDS_SET in given:  # As in a command, and as older code would have it.
-                given[FIELDS_SET] = tuple(it for it in given[FIELDS_SET] if it not in omitted)
+                unset = [*map(stored_names(shape.cls).get, omitted, omitted)]
+                given[FIELDS_SET] = tuple(it for it in given[FIELDS_SET] if it not in unset)
             names = tuple(name for name in names if name not in omitted)
             parts = [given[name] for name in names]
         if shape.is_unordered:
@@ -440,10 +443,14 @@ class Reader:
         shape, classes = layout.shape, self._classes
         saved = zip(layout.names, parts, strict=True)
         given = {name: part for name, part in saved if name not in layout.removed}
+        for field in layout.added if given.get(EXTRA) else ():
+            if field.stored_name in given[EXTRA] and field.name not in given:
+                given[EXTRA] = dict(given[EXTRA])  # Another record may share it.
+                given[field.name] = given[EXTRA].pop(field.stored_name)
         if layout.is_foreign:
             given = convert(shape, given, may_drop=classes.across_versions)
         defaults = unset_defaults(classes, layout)
-        # An attribute that has become a field keeps its value.
+        # An attribute or an extra field that has become a field keeps its value.
         added = (each for each in layout.added if each.name not in given)
         defaults |= {each.name: classes.default_of(shape.cls, each) for each in added}
         given |= {name: copy_value(each) for name, each in defaults.items()}

@@ -21,9 +21,11 @@ from mosaik.encoding.annotations import (
     class_in,
     union_members,
 )
-from mosaik.encoding.codec import Codec, split_encoded
+from mosaik.encoding.canonical import split_encoded
+from mosaik.encoding.codec import Codec
 from mosaik.encoding.conversion import enum_values
 from mosaik.encoding.records import build_model, build_object, is_model, is_record
+from mosaik.encoding.renaming import stored_key
 from mosaik.encoding.type_info import Record, cached_by_type, is_positional, type_info
 from mosaik.encoding.wire_type import allows_extra, extended, extra_type
 from mosaik.errors import CodecError
@@ -146,13 +148,13 @@ def _decode_record(of: Any, info: Record, items: list[Any]) -> Any:
     cls, decode = class_in(of), msgspec.msgpack.decode
     tag_field: Any = getattr(info, "tag_field", None)
     if is_positional(info):
-        keys = [*([tag_field] if tag_field else []), *(it.encode_name for it in info.fields)]
+        keys = [*([tag_field] if tag_field else []), *(stored_key(info, it) for it in info.fields)]
         given = dict(zip(keys, items, strict=False))
     else:
         given = dict(zip(map(decode, items[::2]), items[1::2], strict=True))
     if tag_field in given and (tag := decode(given.pop(tag_field))) != getattr(info, "tag", None):
         return Unknown(str(tag), {name: decode(each) for name, each in given.items()})
-    encoded = {it.name: given.get(it.encode_name) for it in info.fields}
+    encoded = {it.name: given.get(stored_key(info, it)) for it in info.fields}
     values: dict[str, Any] = {}
     for field in bound_fields(of):
         if encoded[field.name] is not None:
@@ -166,7 +168,8 @@ def _decode_record(of: Any, info: Record, items: list[Any]) -> Any:
     extra = None
     if allows_extra(cls):  # An event has them beside the declared fields.
         of_extra = get_args(extra_type(cls))[1]
-        extra = {key: decode_event(it, of_extra) for key, it in given.items() if key not in values}
+        known = {it.stored_name for it in bound_fields(of)}
+        extra = {key: decode_event(it, of_extra) for key, it in given.items() if key not in known}
     if cls.model_config.get("use_enum_values"):
         values = enum_values(values)
     return build_model(cls, values, {*values}, extra)

@@ -160,7 +160,7 @@ class Comparison:
         for number, step in steps:
             with self._time_limit(), real_dicts(leader.runner) if has_real_dicts else nullcontext():
                 seen[f"the result of step {number}"] = _observe(leader.outcome_of(step))
-        for name in leader.runner.definition.state.attributes:
+        for name in leader.runner.definition.stored_names:
             seen[f"the final value of {name}"] = _observe(getattr(leader.machine, name))
         return seen, leader.hand_over()
 

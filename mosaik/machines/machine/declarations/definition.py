@@ -15,8 +15,9 @@ import msgspec
 from mosaik.encoding.annotations import annotations_within, class_in, substituted
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.depth import is_too_deep
-from mosaik.encoding.records import NEVER, UNVERSIONED, is_record, retired_of
+from mosaik.encoding.records import NEVER, UNVERSIONED, is_record, retired_of, stored_name_of
 from mosaik.encoding.schema import describe_schema, required_version_of
+from mosaik.encoding.stored_names import require_distinct
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import (
     bind_variables,
@@ -157,6 +158,8 @@ class Definition:
             if is_local(annotation, base)
         )
         self.state: Final = DeclaredState(self._attributes(bases, members))
+        #: The stored name of each attribute, by its name in the code.
+        self.stored_names: Final = {it.label: name for name, it in self.state.attributes.items()}
 
     def _handler(self, method: Method, where: str) -> Handler:
         if method.since > self._version:
@@ -269,8 +272,8 @@ class Definition:
     def require_no_later_fields(self) -> None:
         """Raise `ConfigError` if an argument or a retirement is newer than the machine."""
         retired = {each.method.name: each.method.retired for each in self.commands.values()}
-        for name, attribute in self.state.attributes.items():
-            retired[name] = max(
+        for attribute in self.state.attributes.values():
+            retired[attribute.label] = max(
                 {retired_of(it) for _, it in annotations_within(attribute.of)}
                 - {NEVER, UNVERSIONED},
                 default=1,
@@ -332,7 +335,12 @@ class Definition:
                 if isinstance(default, StateDescriptor):
                     default = default.default
                 attributes[name] = Attribute(where, of, default)
-        return attributes
+        stored = {name: stored_name_of(each.of, name) for name, each in attributes.items()}
+        try:
+            require_distinct(self._name, stored)
+        except TypeError as error:
+            raise ConfigError(str(error)) from None
+        return {stored[name]: each for name, each in attributes.items()}
 
 
 def _schema(handlers: Iterable[Handler], version: int) -> dict[str, str]:

@@ -47,15 +47,19 @@ RUNNER: Final = "_mosaik_runner"
 
 
 class StateDescriptor:
-    """The descriptor of a state attribute. On an instance it reads the rows, on the class the default."""
+    """The descriptor of a state attribute. On an instance it reads the rows, on the class the default.
 
-    def __init__(self, name: str, default: Any) -> None:
-        self._name: Final = name
+    `label` is its name in the code, and `name` the stored one.
+    """
+
+    def __init__(self, label: str, name: str, default: Any) -> None:
+        self._label: Final = label
+        self.name: Final = name
         self.default: Final = copy_value(default)
 
     def __get__(self, machine: Any, owner: type | None = None) -> Any:
         if machine is not None:
-            return machine._mosaik_runner.get(self._name)
+            return machine._mosaik_runner.get(self.name)
         # A read-only copy cannot refuse a change to a record's field, which a command would expect saved.
         if is_running() and has_mutable_record(self.default):
             raise self._refusal()
@@ -63,23 +67,24 @@ class StateDescriptor:
 
     def _refusal(self) -> ConfigError:
         return ConfigError(
-            f"on the class, {self._name} is only the default, and a change to it would not be saved. "
-            f"In a command or query, use self.{self._name}. Elsewhere, take a copy.deepcopy() of it"
+            f"on the class, {self._label} is only the default, and a change to it would not be saved. "
+            f"In a command or query, use self.{self._label}. Elsewhere, take a copy.deepcopy() of it"
         )
 
     def __set__(self, machine: Any, value: Any) -> None:
         # Without this method, an entry in the instance's `__dict__` would hide the rows.
-        machine._mosaik_runner.set(self._name, value)
+        machine._mosaik_runner.set(self.name, value)
 
 
 class Attribute:
     """One attribute of the declared state. `where` names it in errors.
 
-    `default` is its value in the empty state.
+    `default` is its value in the empty state. `label` is its name in the code; all else uses its stored name.
     """
 
     def __init__(self, where: str, of: Any, default: Any) -> None:
         self.where: Final = where
+        self.label: Final = where.rpartition(".")[2]
         self.of: Final = of
         self.index: Final = index_in(where, of, default)
         self._stored_as: Final[Any] = Table if class_in(of) is Table else stable_set_type(of)

@@ -163,7 +163,7 @@ class Runner:
         #: No event after this revision is of mosaik 0.9.
         self._old_events_revision = 0
         self.current: Final = _Current()
-        self.settings: Final = SettingsGuard(machine, definition.state.attributes, definition.local)
+        self.settings: Final = SettingsGuard(machine, definition.stored_names, definition.local)
         #: Lets any thread fork the applied rows between two entries.
         self._changing: Final = threading.RLock()
         #: None until the machine has joined.

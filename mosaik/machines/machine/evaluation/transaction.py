@@ -420,7 +420,8 @@ class Transaction:
     def modified(self) -> list[str]:
         """Return the attributes whose values a query modified. Reading a `defaultdict` may do that."""
         names = {change[1] for change in self.changes()} & self._values.keys()
-        return sorted(name for name in names if not _may_fill(self._workspace.attributes[name]))
+        attributes = (self._workspace.attributes[name] for name in names)
+        return sorted(each.label for each in attributes if not _may_fill(each))
 
     def _save_value(self, name: str, attribute: Attribute, value: Any) -> list[Change]:
         old, default = (

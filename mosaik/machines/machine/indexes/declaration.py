@@ -15,6 +15,7 @@ from mosaik.encoding.annotations import (
     variables_of,
 )
 from mosaik.encoding.records import is_record, retired_of, since_of
+from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.wire_type import validated_class
 from mosaik.errors import ConfigError
 from mosaik.state_machine.values.keys import has_places
@@ -62,6 +63,8 @@ class DeclaredAttribute(Protocol):
 
     @property
     def where(self) -> str: ...
+    @property
+    def label(self) -> str: ...
     @property
     def of(self) -> Any: ...
     @property
@@ -116,22 +119,25 @@ def _declare(
 ) -> DeclaredIndex:
     own = attributes[name]
     source_name, fields, is_unique = mark._source, mark._fields, mark._is_unique  # pyright: ignore[reportPrivateUsage]
-    if (source := attributes.get(source_name)) is None:
-        others = ", ".join(each for each, it in attributes.items() if it.index is None)
+    stored_source = {it.label: each for each, it in attributes.items()}.get(source_name, "")
+    if (source := attributes.get(stored_source)) is None:
+        others = ", ".join(it.label for it in attributes.values() if it.index is None)
         raise ConfigError(
             f"{own.where} is an index of {source_name!r}, which is no attribute of the state. "
             f"There are: {others or 'none'}"
         )
     _require_retired_with(own, source.where, retired_of(source.of))
-    has_dicts = False
+    has_dicts, stored_fields = False, fields
     if not variables_of(source.of):  # A generic machine is checked once it has its arguments.
         key, records = _key_and_records(own, source)
         parts = [_field_type(own, records, each) for each in fields]
         _require_types(own, parts if is_unique else [*parts, key], key)
         has_dicts = _is_typed_dict(records[0])
+        stored_fields = tuple(_stored_field(own, records, each) for each in fields)
     getters = tuple(methodcaller("get", it) if has_dicts else attrgetter(it) for it in fields)
     versions = since_of(own.of), retired_of(own.of)
-    return DeclaredIndex(name, own.where, repr(mark), source_name, getters, is_unique, *versions)
+    text = repr(IndexOf(stored_source, *stored_fields, unique=is_unique))
+    return DeclaredIndex(name, own.where, text, stored_source, getters, is_unique, *versions)
 
 
 def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:
@@ -178,6 +184,16 @@ def _field_type(own: DeclaredAttribute, records: list[Any], name: str) -> str:
                     "a field that is text, bytes, a number, a UUID, a date, a datetime or an enum"
                 )
     return _spelling(types, without="None")
+
+
+def _stored_field(own: DeclaredAttribute, records: list[Any], name: str) -> str:
+    first, *others = sorted({stored_names(class_in(it)).get(name, name) for it in records})
+    if others:
+        raise ConfigError(
+            f"{own.where} is an index by {name}, which one class stores as {first!r} and another "
+            f"as {others[0]!r}. Use a field that has the same stored name in all of them"
+        )
+    return first
 
 
 def _require_retired_with(own: DeclaredAttribute, needed: str, version: int) -> None:
