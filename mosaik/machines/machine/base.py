@@ -408,6 +408,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             reset=self._mosaik_runner.reset,
             restore=self._mosaik_runner.restore,
             logs_results=True,
+            bind_results=self._mosaik_runner.bind_results,
         )
 
     def _mosaik_kind(self) -> MachineKind:

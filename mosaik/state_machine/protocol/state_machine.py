@@ -144,6 +144,7 @@ class Internals(NamedTuple):
         restore: Likewise for `restore`.
         logs_results: True if the log holds the leader's results. Other code reads them, so they have every
             field, and a member may meet one that it lacks.
+        bind_results: Makes a codec follow the tags that the log records for classes, and returns it.
     """
 
     required_version: Callable[[Any], int]
@@ -170,6 +171,7 @@ class Internals(NamedTuple):
     reset: Callable[[], None] | None = None
     restore: Callable[[Iterable[bytes]], None] | None = None
     logs_results: bool = False
+    bind_results: Callable[[ResultCodec], ResultCodec] = lambda codec: codec
 
 
 @lru_cache(maxsize=256)
@@ -417,8 +419,8 @@ def result_codec_of(
         ResultCodec, declared, typed=internals.typed_results, omits_since=not internals.logs_results
     )
     if across_versions or not internals.logs_results:
-        return create(across_versions=across_versions)
-    return create(fallback=create(across_versions=True))
+        return internals.bind_results(create(across_versions=across_versions))
+    return internals.bind_results(create(fallback=create(across_versions=True)))
 
 
 def has_complete_snapshots(machine: object, built_in: type, attributes: Collection[str]) -> bool:

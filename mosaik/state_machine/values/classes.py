@@ -328,6 +328,16 @@ class Classes:
                 self.declared[cls] = None
                 self._headers, self._layouts = {}, {}
 
+    def retag(self, former: Mapping[str, str], written: Mapping[str, str]) -> None:
+        """Replace `former_tags` and `written_tags`, except for a tag that a declared class has again."""
+        taken = {class_tag(name_of(cls), "") for cls in self.declared}
+        # A tag that has only gained a module is the name of several classes.
+        self.former_tags = {
+            old: tag for old, tag in former.items() if old not in taken or tag.endswith(f":{old}")
+        }
+        self.written_tags = {tag: old for tag, old in written.items() if old in self.former_tags}
+        self._headers, self._layouts = {}, {}
+
     def is_current(self, encoded: bytes) -> bool:
         """Return True if a value that is read with this header is certain to be written as it was."""
         layout = self.layout(encoded)
@@ -448,7 +458,6 @@ class Classes:
         return found[0]
 
 
-
 def _translated(header: Header, cls: Any, *, to_stored: bool) -> Header:
     """Return a header with the stored names in place of those in the code, or the reverse."""
     if not (stored := stored_names(cls)):
@@ -462,13 +471,13 @@ def _translated(header: Header, cls: Any, *, to_stored: bool) -> Header:
         raise UnsupportedValue(describe_collision(cls, name))
     return msgspec.structs.replace(header, fields=fields, names=names)
 
+
 def _retagged(name: str, module: str, tags: Mapping[str, str]) -> tuple[str, str]:
     """Return a header's name and module under another tag. A generic model keeps its arguments."""
     if (tag := tags.get(class_tag(name, module))) is None:
         return name, module
     module, _, new = tag.rpartition(":")
     return new + "".join(name.partition("[")[1:]), module
-
 
 
 def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:

@@ -23,7 +23,7 @@ Any other result is *unavailable* to a retry. The command is still deduplicated,
 raises an error instead of returning the result.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Any, Final, NamedTuple, get_args
 
@@ -95,6 +95,13 @@ class ResultCodec:
         #: The other classes whose last result had only atoms, with the names of its parts.
         self._flat: dict[type, tuple[Shape, Names]] = {}
         self._structs: dict[bytes, Any] = {}
+
+    def retag(self, former: Mapping[str, str], written: Mapping[str, str]) -> None:
+        """Name classes as the rows of a `Machine` do, and find none by its fields; see `Classes`."""
+        self._classes.retag(former, written)
+        self._tokens, self._structs = {}, {}
+        if self.fallback is not None:
+            self.fallback.retag(former, written)
 
     def encode(self, result: Any) -> bytes:
         """Return the encoded result, or no bytes if it would not be restored as it is."""

@@ -19,12 +19,13 @@ calls. They are converted to rows whenever rows are needed.
 """
 
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 from mosaik.encoding.records import retired_of
 from mosaik.errors import (
@@ -187,6 +188,8 @@ class Runner:
         self.on_modified: Callable[[Any, list[str]], None] | None = None
         #: The attributes of a machine that has not joined, as far as they were used.
         self._plain: Final[dict[str, Any]] = {}
+        self._result_codecs: Final = WeakSet[ResultCodec]()
+        self._result_tags: tuple[Mapping[str, str], Mapping[str, str]] = {}, {}
         self._staged: Rows | None = None
         self._staged_events: Final[list[tuple[str, bytes]]] = []
 
@@ -194,7 +197,20 @@ class Runner:
     def results(self) -> ResultCodec:
         machine = self._machine
         declared = machine.command_type, machine.query_type, machine.result_type
-        return ResultCodec(declared, omits_since=False)
+        return self.bind_results(ResultCodec(declared, omits_since=False))
+
+    def bind_results(self, codec: ResultCodec) -> ResultCodec:
+        """Give a codec the tags of the record in force, now and whenever that changes."""
+        with self._changing:
+            self._result_codecs.add(codec)
+            codec.retag(*self._result_tags)
+        return codec
+
+    def _retag_results(self, schema: RowSchema) -> None:
+        with self._changing:
+            self._result_tags = schema.history.former_tags, schema.recorded_tags
+            for codec in self._result_codecs:
+                codec.retag(*self._result_tags)
 
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """From now on, only effects change the state. The arguments are called for queries."""
@@ -206,9 +222,9 @@ class Runner:
         """Read rows with the defaults of a record, and let commands write only what it has."""
         state = self.definition.state
         self.record = record
-        vars(self).pop("results", None)
         self.commands = CommandsInForce(self.definition, record)
         self.schema = schema = self.definition.row_schema(record)
+        self._retag_results(schema)
         self._defaults = defaults = read_defaults(state, schema)
         self._has_pending_arguments = _has_pending_arguments(record)
         self._workspace = Workspace(state, schema, defaults, checks_reads=True)

@@ -17,8 +17,7 @@ from mosaik.primitives.entry import Entry
 from mosaik.primitives.session_header import split_effects
 from mosaik.schema.calls.names import name_in
 from mosaik.state_machine.protocol.context import ApplyContext
-from mosaik.state_machine.protocol.state_machine import StateMachine
-from mosaik.state_machine.values.result_codec import ResultCodec
+from mosaik.state_machine.protocol.state_machine import StateMachine, result_codec_of
 
 #: How the metrics name each `CommandStatus`.
 _OUTCOMES: Final = ("succeeded", "rejected", "failed", "rejected", "failed")
@@ -39,8 +38,7 @@ class EffectsExecutor(ReplicaExecutor):
         self._parts = StagedParts(runner)
         self._counts = counts
         # During a rollout, the leader's result may have fields that this code lacks.
-        declared = (machine.command_type, machine.query_type, machine.result_type)
-        self._codecs = (sessions.codec, ResultCodec(declared, across_versions=True))
+        self._codecs = (sessions.codec, result_codec_of(machine, across_versions=True))
         #: For each entry of the current chunk from `_first` on, its effects and what the metrics count.
         self._effects: tuple[bytes | None, ...] = ()
         self._outcomes: list[tuple[str, str] | None] = []
