@@ -38,6 +38,7 @@ from mosaik.machines.machine.evaluation.transition import replaced_defaults
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.defaults import added_defaults, omissible_defaults
+from mosaik.schema.calls.retired import paths_in_force, recorded_calls
 from mosaik.schema.calls.tree import Pairs, tree_of
 from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import StateSchema
@@ -77,7 +78,7 @@ def successor(
         [each for each in new.fields() if each.is_in_force and each.key in needed],
     )
     calls, earlier = dict(previous.schema), old.defaults.arguments
-    arguments = {path: each for path, each in earlier.items() if path not in calls}
+    arguments = {path: earlier[path] for path in earlier.keys() - paths_in_force(previous)}
     arguments |= omissible_defaults(
         definition.command_type, structure.version, calls, dict(structure.schema), earlier
     )
@@ -99,7 +100,7 @@ def amended(definition: Definition, record: MachineRecord, marks: Container[str]
     fields = [each for each in fields if each.key not in defaults.fields]
     encoded = _encoded(definition, schema, defaults, names - defaults.attributes.keys(), fields)
     own = definition.command_calls.schema(record.version)
-    pairs = Pairs(tree_of(dict(record.schema)), tree_of(own))
+    pairs = Pairs(tree_of(recorded_calls(record)), tree_of(own))
     added = added_defaults(definition.command_type, record.version, pairs, encoded.arguments)
     arguments = encoded.arguments | _within_limit(added, encoded.arguments)
     by_tag = renamed_keys(encoded.fields, schema.recorded_tags)
@@ -110,7 +111,7 @@ def _without_unused(
     definition: Definition, record: MachineRecord, marks: Container[str]
 ) -> RowSchema:
     """Return a record's schema without the defaults that are not in force and have no mark."""
-    schema, calls = definition.row_schema(record), dict(record.schema)
+    schema, calls = definition.row_schema(record), paths_in_force(record)
     if not is_typed(record):  # A leader of mosaik 0.11 sets no marks.
         return schema
     defaults, parts = schema.defaults, _parts_of(schema.stored)
