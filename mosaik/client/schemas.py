@@ -51,6 +51,7 @@ def compare_with_member(
 def _is_compatible(
     commands: Calls, version: int, theirs: Mapping[str, str], their_optional: Collection[str]
 ) -> bool:
+    commands = commands.tagged_like(version, theirs)
     name, ours = commands.machine, commands.schema(version)
     our_optional = call_defaults(commands.union, version, added_paths(theirs, ours))
     return not (

@@ -34,7 +34,17 @@ from collections import abc
 from datetime import date, datetime, time
 from enum import Enum
 from types import GenericAlias, NoneType, SimpleNamespace
-from typing import Annotated, Any, Final, Generic, Literal, TypeVar, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Generic,
+    Literal,
+    NamedTuple,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 import msgspec
 from msgspec import UNSET
@@ -62,7 +72,7 @@ from mosaik.encoding.text_form import TextForm, is_textual
 T = TypeVar("T")
 
 #: The keys of the tag, and of the names of a model's unset fields. Pydantic allows no such field names.
-_TAG_FIELD: Final = "_type"
+TAG_FIELD: Final = "_type"
 UNSET_FIELDS: Final = "_unset"
 #: The attribute in which a model has its extra fields, and their key.
 EXTRA_FIELDS: Final = "__pydantic_extra__"
@@ -79,7 +89,7 @@ _VALIDATED: Final[dict[str, Any]] = {
 }
 
 
-class TupleBox(msgspec.Struct, Generic[T], tag="tuple", tag_field=_TAG_FIELD):
+class TupleBox(msgspec.Struct, Generic[T], tag="tuple", tag_field=TAG_FIELD):
     """A tuple in a `Sequence`, which would otherwise arrive as a list."""
 
     items: T
@@ -98,12 +108,29 @@ def is_extended(of: Any) -> bool:
     return any(mark is _EXTENDED for part in marked for mark in get_args(part)[1:])
 
 
+class _Untagged(NamedTuple):
+    tags: frozenset[str | int]
+
+
+def without_tags(of: Any, tags: frozenset[str | int]) -> Any:
+    """Mark a type, so that a class with such a `__tag__` has it only in a union."""
+    return Annotated[of, _Untagged(tags)] if tags else of
+
+
+def omitted_tags(of: Any) -> frozenset[str | int]:
+    """Return the tags that `without_tags` was given."""
+    marks = (
+        mark for _, part in annotations_within(of) for mark in getattr(part, "__metadata__", ())
+    )
+    return next((mark.tags for mark in marks if isinstance(mark, _Untagged)), frozenset())
+
+
 def wire_type(of: Any, *, zones: bool = False) -> Any:
     """Return the type that msgspec decodes for `of`. It is `of` itself if that needs no stand-in.
 
     Raise `TypeError`, with a remedy, if a class cannot be replicated.
     """
-    return _Translator(is_extended=is_extended(of), zones=zones).translate(of)
+    return _Translator(omitted_tags(of), is_extended=is_extended(of), zones=zones).translate(of)
 
 
 def original_of(cls: Any) -> Any:
@@ -142,8 +169,7 @@ def _is_unsupported(part: Any) -> bool:
     if is_union(part):
         return _needs_tags(part)
     cls = get_origin(part) or part
-    has_tag = is_object_class(cls) and "__tag__" in vars(cls)
-    return has_tag or is_model(cls) or is_attrs_class(cls) or validated_class(cls) is not None
+    return is_model(cls) or is_attrs_class(cls) or validated_class(cls) is not None
 
 
 def is_json_alias(part: Any) -> bool:
@@ -201,14 +227,21 @@ def _with_text_form(textual: list[Any], others: list[Any]) -> Any:
 class _Translator:
     """Makes the wire type of one declared type."""
 
-    def __init__(self, *, is_extended: bool, zones: bool) -> None:
+    def __init__(self, untagged: frozenset[str | int], *, is_extended: bool, zones: bool) -> None:
+        self._untagged = untagged
         self._stand_ins: dict[object, Any] = {}
         self._is_extended = is_extended
         self._zones = zones
 
     def _is_translated(self, part: Any) -> bool:
+        cls = get_origin(part) or part
         is_extension = self._is_extended and _is_extension(part, zones=self._zones)
-        return is_extension or _is_unsupported(part)
+        return (
+            is_extension or _is_unsupported(part) or (is_object_class(cls) and self._has_tag(cls))
+        )
+
+    def _has_tag(self, cls: Any) -> bool:
+        return "__tag__" in vars(cls) and cls.__tag__ not in self._untagged
 
     def _extension(self, part: Any) -> Any:
         """Return the wire type of a part that only an extended type has, or None."""
@@ -248,7 +281,7 @@ class _Translator:
                 for member in union_members(part)
             )
         if is_record(origin):
-            return self._stand_in(part, tagged=tagged or "__tag__" in vars(origin))
+            return self._stand_in(part, tagged=tagged or self._has_tag(origin))
         if origin is Literal or not args:
             return validated_class(part) or part
         inner = tuple(map(self.translate, args))
@@ -265,7 +298,7 @@ class _Translator:
         optional = {field.name for field in fields if field.has_default}
         optional.update(getattr(cls, "__optional_keys__", ()))
         for field in fields if is_attrs_class(cls) else ():
-            if field.name in (_TAG_FIELD, UNSET_FIELDS):
+            if field.name in (TAG_FIELD, UNSET_FIELDS):
                 raise TypeError(
                     f"the field name {cls.__name__}.{field.name} is reserved; rename it"
                 )
@@ -306,7 +339,7 @@ def _layout(cls: Any, *, tagged: bool) -> dict[str, Any]:
         }
     rename = {EXTRA_FIELDS: EXTRA_KEY}
     if tagged:
-        return {"tag": tag, "tag_field": _TAG_FIELD, "rename": rename}
+        return {"tag": tag, "tag_field": TAG_FIELD, "rename": rename}
     return {"array_like": issubclass(cls, tuple), "rename": rename}
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from mosaik.cli.schema.defaults import ARGUMENTS, ATTRIBUTES, FIELDS, TASK_ARGUMENTS
-from mosaik.cli.schema.file import SchemaFile, describe_machine, query_schema
+from mosaik.cli.schema.file import SchemaFile, describe_machine
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.machines.machine.base import runner_of
@@ -98,8 +98,9 @@ def _compare_queries(kind: MachineKind, file: SchemaFile) -> Iterator[SchemaChan
     if (runner := runner_of(kind.machine)) is None:
         return
     definition, version = runner.definition, kind.code.version
-    own = query_schema(definition, version)
-    defaults = call_defaults(definition.query_type, version, own.keys() - file.queries.keys())
+    queries = definition.query_calls.tagged_like(version, file.queries)
+    own = queries.schema(version)
+    defaults = call_defaults(queries.union, version, own.keys() - file.queries.keys())
     name = type(kind.machine).__name__
     for change in compare_calls(name, file.queries, own, defaults, file.version, kind="query"):
         if change.verdict is Verdict.NEEDS_MARK:

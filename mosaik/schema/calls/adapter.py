@@ -13,18 +13,22 @@ Likewise a retired part stays in the fingerprint after its line is deleted, and 
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property, partial, reduce
+from operator import or_
 from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
+from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError
 from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import Editor, Edits
 from mosaik.schema.calls.members import is_narrowed
 from mosaik.schema.calls.retired import retired_defaults
+from mosaik.schema.calls.tags import unknown_tags, untagged_parts
 from mosaik.schema.calls.tree import Pairs, Part, Record, tree_of
 
 
@@ -34,12 +38,34 @@ def fingerprint_of(canonical: bytes) -> bytes:
 
 
 class Calls(NamedTuple):
-    """The commands or the queries that a `Machine` declares. ``kind`` is "command" or "query"."""
+    """The commands or the queries that a `Machine` declares. ``kind`` is "command" or "query".
+
+    ``describe`` returns the schema of a version without some tags. These calls lack the ``untagged`` ones.
+    """
 
     machine: str
     kind: str
     union: Any
-    schema: Callable[[int], Mapping[str, str]]
+    describe: Callable[[int, frozenset[str | int]], Mapping[str, str]]
+    untagged: frozenset[str | int] = frozenset()
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        return self.describe(version, self.untagged)
+
+    def tagged_like(self, version: int, receiver: Mapping[str, str]) -> "Calls":
+        """Return these calls without the tags that the receiver lacks; see `mosaik.schema.calls.tags`."""
+        if self.untagged or not (tags := unknown_tags(self.schema(version), receiver)):
+            return self
+        members = (without_tags(each, tags) for each in union_members(self.union))
+        return self._replace(union=reduce(or_, members), untagged=tags)
+
+    def tag_remover(self, version: int) -> Callable[[bytes], bytes]:
+        """Return the function that turns what the code encodes into one of these calls."""
+        if not self.untagged:
+            return bytes
+        tree = tree_of(self.describe(version, frozenset()))
+        edits = Edits(untagged=untagged_parts(tree, tree_of(self.schema(version))))
+        return Editor(self.machine, self.kind, tree, edits).apply
 
     def adapter(self, version: int, receiver: Mapping[str, str]) -> "Adapter | None":
         """Return the adapter from a version to the receiver's schema, or None if they are equal."""
@@ -60,7 +86,8 @@ class Adapter:
         receiver: Mapping[str, str],
         added: Mapping[str, bytes] = {},
     ) -> None:
-        self._calls = calls
+        self._calls = calls = calls.tagged_like(version, receiver)
+        self.without_tags: Final = calls.tag_remover(version)
         own, other = tree_of(calls.schema(version)), tree_of(receiver)
         pairs = Pairs(other, own)
         new = [*pairs.new_fields()]
@@ -103,7 +130,7 @@ class Adapter:
 
     def adapt(self, call: bytes) -> bytes:
         """Return a call in the receiver's terms, or raise `Lacking`."""
-        return self._strict.apply(call)
+        return self._strict.apply(self.without_tags(call))
 
     def with_retired(self, call: bytes) -> bytes:
         """Return a call with the retired parts that its sender has deleted, or else ``call`` itself."""
@@ -122,8 +149,8 @@ class Adapter:
         with suppress(
             Exception
         ):  # `__post_init__` may store anything. The key then stays as it is.
-            if key and self._earliest(call) is not call:
-                command = self._codec.decode(complete(call))
+            if key and self._earliest(untagged := self.without_tags(call)) is not call:
+                command = self._codec.decode(complete(untagged))
                 canonical = self._codec.encode_canonical(command, keep_unset=True)
                 return key[:KEY_SIZE] + fingerprint_of(self._earliest(canonical))
         return key
@@ -132,7 +159,7 @@ class Adapter:
         """Do `adapt` and `adapt_key` behind any header, but keep what the receiver will refuse."""
         try:
             header, call = unwrap(payload)
-            adapted = call and self._lenient.apply(call)
+            adapted = call and self._lenient.apply(self.without_tags(call))
         except CodecError:
             return payload
         key = b"" if header is None else header.key

@@ -11,7 +11,7 @@ from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.records import UNVERSIONED, fields_of
 from mosaik.encoding.schema import describe_schema, described_fields
-from mosaik.encoding.wire_type import EXTRA_FIELDS, extended
+from mosaik.encoding.wire_type import EXTRA_FIELDS, extended, omitted_tags, without_tags
 from mosaik.errors import CodecError, ConfigError
 from mosaik.schema.calls.retired import DELETED, deleted_items, retired_defaults, with_deleted
 from mosaik.schema.calls.tree import RETIRED_PREFIX, Pairs, Retirement, tree_of
@@ -32,7 +32,7 @@ def call_defaults(
     defaults: dict[str, bytes] = {}
     for call in union_members(call_type) if paths is None or paths else ():
         for path, (cls, name) in described_fields(call, version).items():
-            if (paths is None or path in paths) and (default := _encoded_default(cls, name)):
+            if (paths is None or path in paths) and (default := _encoded_default(call, cls, name)):
                 is_recorded = path in recorded and _is_of_field(recorded[path], cls, name)
                 defaults[path] = recorded[path] if is_recorded else default
     return defaults
@@ -48,14 +48,14 @@ def _is_of_field(encoded: bytes, cls: Any, name: str) -> bool:
     return False
 
 
-def _encoded_default(cls: Any, name: str) -> bytes:
+def _encoded_default(call: Any, cls: Any, name: str) -> bytes:
     if name == EXTRA_FIELDS:
         return Codec[Any](Any).encode({})
     for field in fields_of(cls):
         if field.name == name and field.default is not UNSET:
             with suppress(TypeError, CodecError):
                 default = field.fixed_default()
-                codec = Codec[Any](extended(field.annotation))
+                codec = Codec[Any](without_tags(extended(field.annotation), omitted_tags(call)))
                 # Decoding gives the value as a command sees it, such as 0.0 for a float that is written as 0.
                 return codec.encode_canonical(codec.decode(codec.encode(default)), keep_zones=True)
     return b""
@@ -72,7 +72,7 @@ def describe_retirements(call: Any, version: int) -> dict[str, str]:
             fields = fields_of(cls)
             if not any(it.name == name and it.retired == UNVERSIONED for it in fields):
                 continue
-            default = _encoded_default(cls, name)
+            default = _encoded_default(call, cls, name)
             if not default and not part.is_optional:
                 raise ConfigError(
                     f"{cls.__name__}.{name} is retired, so it needs a constant default of its type, "

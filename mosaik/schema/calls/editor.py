@@ -16,7 +16,7 @@ import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
 from mosaik.encoding.canonical import container_header, split_encoded
-from mosaik.encoding.wire_type import UNSET_FIELDS
+from mosaik.encoding.wire_type import TAG_FIELD, UNSET_FIELDS
 from mosaik.errors import CodecError
 from mosaik.schema.calls.members import has_text_form, kind_of_constant
 from mosaik.schema.calls.names import describe_call, name_in
@@ -52,6 +52,7 @@ class Edits(NamedTuple):
         closed: The parts in which a value raises `Lacking` if it is none of their constants or other members.
         pinned: The default of a retired part. Any other value raises `Lacking`.
         drop: The parts that are removed with any value.
+        untagged: The parts whose record loses its tag.
     """
 
     fill: Mapping[Part, bytes] = {}
@@ -62,6 +63,7 @@ class Edits(NamedTuple):
     closed: Collection[Part] = ()
     pinned: Mapping[Part, bytes] = {}
     drop: Collection[Part] = ()
+    untagged: Collection[Part] = ()
 
 
 class Editor:
@@ -102,6 +104,9 @@ class Editor:
             if part in self._edits.closed and _is_unlisted(part, scalar := decode(value)):
                 raise Lacking(f"the member {scalar!r:.100} of {part.describe(self._machine)}")
             return value
+        if record is not None and is_map and part in self._edits.untagged:
+            at = 2 * [*map(decode, items[::2])].index(TAG_FIELD)
+            return self._record(record, items[:at] + items[at + 2 :])
         if record is not None:
             return self._record(record, items) if record in self._relevant else value
         edited: list[Any] = []

@@ -25,6 +25,7 @@ from mosaik.encoding.depth import is_too_deep
 from mosaik.encoding.records import NEVER, UNVERSIONED, is_record, retired_of, stored_name_of
 from mosaik.encoding.schema import describe_schema, required_version_of
 from mosaik.encoding.stored_names import require_distinct
+from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError, ConfigError
 from mosaik.machines.machine.declarations.annotations import (
     bind_variables,
@@ -287,9 +288,13 @@ class Definition:
             )
         return encoded
 
-    def schema(self, version: int) -> dict[str, str]:
+    def schema(self, version: int, untagged: frozenset[str | int] = frozenset()) -> dict[str, str]:
         """Describe the commands of a version. Queries are in no log, so members need not agree on them."""
-        return _schema(self._recorded.values(), version)
+        return _schema(self._recorded.values(), version, untagged)
+
+    def commands_under(self, record: MachineRecord) -> Calls:
+        """Return the commands with the tags that they have while a record is in force."""
+        return self.command_calls.tagged_like(record.version, dict(record.schema))
 
     def periods(self, record: MachineRecord) -> dict[str, int | None]:
         """Return the milliseconds of `every` for each task in a record, or None if this code lacks it."""
@@ -298,8 +303,10 @@ class Definition:
         own = {name: task.options.every_ms for name, task in self.tasks.items()}
         return {name: own.get(name) for name in names}
 
-    def query_schema(self, version: int) -> dict[str, str]:
-        return _schema(self.queries.values(), version)
+    def query_schema(
+        self, version: int, untagged: frozenset[str | int] = frozenset()
+    ) -> dict[str, str]:
+        return _schema(self.queries.values(), version, untagged)
 
     @cached_property
     def state_schema(self) -> StateSchema:
@@ -356,8 +363,10 @@ class Definition:
         if earlier._version >= self._version:
             return
         version = earlier._version
-        old, new = earlier.schema(version), self.schema(version)
-        defaults = call_defaults(self.command_type, version, new.keys() - old.keys())
+        old = earlier.schema(version)
+        calls = self.command_calls.tagged_like(version, old)
+        new = calls.schema(version)
+        defaults = call_defaults(calls.union, version, new.keys() - old.keys())
         if refusals := describe_refusals(compare_calls(self._name, old, new, defaults, version)):
             raise ConfigError(
                 f"{self._name} does not fit the commands of version {version}: {refusals}"
@@ -399,13 +408,16 @@ class Definition:
         return {stored[name]: each for name, each in attributes.items()}
 
 
-def _schema(handlers: Iterable[Handler], version: int) -> dict[str, str]:
+def _schema(
+    handlers: Iterable[Handler], version: int, untagged: frozenset[str | int]
+) -> dict[str, str]:
     schema: dict[str, str] = {}
     for each in handlers:
         if each.method.since <= version < each.method.retired:
-            schema |= describe_schema(each.call_type, version)
+            call_type = without_tags(each.call_type, untagged)
+            schema |= describe_schema(call_type, version)
             if each.has_retired:
-                schema |= describe_retirements(each.call_type, version)
+                schema |= describe_retirements(call_type, version)
     return schema
 
 

@@ -34,7 +34,7 @@ class CommandsInForce:
 
     def __init__(self, definition: Definition, record: MachineRecord) -> None:
         self._definition = definition
-        self._calls = calls = definition.command_calls
+        self._calls = calls = definition.commands_under(record)
         self._version = version = record.version
         self._adapter: Adapter | None = None
         self._filler: Editor | None = None
@@ -44,7 +44,7 @@ class CommandsInForce:
         self._exact_reducer: Editor | None = None
         self._awaits_retirement = False
         schema, added = recorded_calls(record), call_defaults_of(record)
-        is_other = bool(schema) and schema != calls.schema(version)
+        is_other = bool(schema) and schema != definition.schema(version)
         self._has_older_callers = is_other or bool(revision_of(record))
         if is_other or (schema and added) or retired_defaults(tree_of(schema)):
             self._adapter = Adapter(calls, version, schema, added)
@@ -163,9 +163,13 @@ class CommandsInForce:
 
     def _require_defaults(self, call: bytes, use: str, *, has_caller: bool) -> None:
         try:
-            _edited(call, self._retired)
+            _edited(self.without_tags(call), self._retired)
         except Lacking as lacking:
             raise _refusal(f"{use} {lacking}", has_caller=has_caller) from None
+
+    def without_tags(self, call: bytes) -> bytes:
+        """Return a call without the tags that the record lacks."""
+        return call if self._adapter is None else self._adapter.without_tags(call)
 
     def limit(self, call: bytes, use: str) -> bytes:
         """Return a command without the parts that are not in force, or raise `AdditionNotInForce`."""

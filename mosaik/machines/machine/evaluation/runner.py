@@ -245,7 +245,9 @@ class Runner:
         # The copy has real containers in place of views.
         encoded = self.definition.encode_scheduled(copy_value(call), version, verb)
         is_migration = version > self.record.version  # That precedes its record.
-        return encoded if is_migration else self.commands.defer(encoded, f"it {verb}s")
+        if is_migration:
+            return self.commands.without_tags(encoded)
+        return self.commands.defer(encoded, f"it {verb}s")
 
     # -- attributes ---------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from msgspec import DecodeError
+from msgspec.structs import replace
 
 from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.versions import SUPPORTED
@@ -70,6 +71,7 @@ class RowsCode(MachineCode):
         self._definition = runner.definition
         # The leader asks at each poll.
         self._amended = lru_cache(maxsize=1)(partial(recording.amended, self._definition))
+        self._record_after = lru_cache(maxsize=2)(self._tagged_like)
         super().__init__(machine)
 
     def record(self, version: int) -> MachineRecord:
@@ -77,22 +79,26 @@ class RowsCode(MachineCode):
         schema = self._definition.state_schema if version == self.version else None
         return with_contents(super().record(version), Recorded(schema))
 
+    def _tagged_like(self, previous: MachineRecord, version: int) -> MachineRecord:
+        """Do `record`, without the tags that the calls have not had so far."""
+        calls = self._definition.commands_under(previous).schema(version)
+        return replace(self.record(version), schema=tuple(sorted(calls.items())))
+
     def successor(self, previous: MachineRecord | None, version: int) -> MachineRecord:
         if previous is None:
             return recording.first(self._definition, self.record(version))
         marks = marks_in(self._runner.rows)
         previous = self._own_part(previous)
-        return recording.successor(self._definition, self.record(version), previous, marks)
+        structure = self._record_after(previous, version)
+        return recording.successor(self._definition, structure, previous, marks)
 
     def amended(self, record: MachineRecord) -> MachineRecord:
         return self._amended(record, marks_in(self._runner.rows)) if is_pinned(record) else record
 
     def has_changes(self, record: MachineRecord) -> bool:
-        return record.version == self.version and structure_of(record) != self._structure
-
-    @cached_property
-    def _structure(self) -> bytes:
-        return structure_of(self.record(self.version))
+        if record.version != self.version:
+            return False
+        return structure_of(record) != structure_of(self._record_after(record, self.version))
 
     @cached_property
     def declaration(self) -> MachineRecord:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -156,12 +162,11 @@ class RowsCode(MachineCode):
     def _compare_commands(
         self, recorded: dict[str, str], version: int, in_force: int
     ) -> list[SchemaChange]:
-        own = dict(self.schemas[version - 1])
+        calls = self._definition.command_calls.tagged_like(version, recorded)
+        own = calls.schema(version)
         if own == recorded:
             return []
-        defaults = call_defaults(
-            self._definition.command_type, version, own.keys() - recorded.keys()
-        )
+        defaults = call_defaults(calls.union, version, own.keys() - recorded.keys())
         return compare_calls(self._name, recorded, own, defaults, in_force)
 
     def require_state(self, record: MachineRecord) -> None:

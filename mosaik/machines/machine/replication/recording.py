@@ -80,7 +80,11 @@ def successor(
     calls, earlier = dict(previous.schema), old.defaults.arguments
     arguments = {path: earlier[path] for path in earlier.keys() - paths_in_force(previous)}
     arguments |= omissible_defaults(
-        definition.command_type, structure.version, calls, dict(structure.schema), earlier
+        definition.commands_under(previous).union,
+        structure.version,
+        calls,
+        dict(structure.schema),
+        earlier,
     )
     contents = replace(
         read_record(structure),
@@ -99,9 +103,10 @@ def amended(definition: Definition, record: MachineRecord, marks: Container[str]
     fields = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
     fields = [each for each in fields if each.key not in defaults.fields]
     encoded = _encoded(definition, schema, defaults, names - defaults.attributes.keys(), fields)
-    own = definition.command_calls.schema(record.version)
+    commands = definition.commands_under(record)
+    own = commands.schema(record.version)
     pairs = Pairs(tree_of(recorded_calls(record)), tree_of(own))
-    added = added_defaults(definition.command_type, record.version, pairs, encoded.arguments)
+    added = added_defaults(commands.union, record.version, pairs, encoded.arguments)
     arguments = encoded.arguments | _within_limit(added, encoded.arguments)
     by_tag = renamed_keys(encoded.fields, schema.recorded_tags)
     return with_defaults(record, EncodedDefaults(encoded.attributes, by_tag, arguments))
