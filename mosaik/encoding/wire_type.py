@@ -122,7 +122,7 @@ def omitted_tags(of: Any) -> frozenset[str | int]:
     marks = (
         mark for _, part in annotations_within(of) for mark in getattr(part, "__metadata__", ())
     )
-    return next((mark.tags for mark in marks if isinstance(mark, _Untagged)), frozenset())
+    return next((mark.tags for mark in marks if isinstance(mark, _Untagged)), frozenset[str]())
 
 
 def wire_type(of: Any, *, zones: bool = False) -> Any:

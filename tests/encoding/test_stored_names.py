@@ -193,6 +193,14 @@ def test_field_that_other_code_stores_under_the_new_name_is_unknown() -> None:
     assert EventDecoder(new.Card).decode(encode_event_value(card)) == new.Card("fax")
 
 
+def test_tag_of_a_generic_model_names_its_variants() -> None:
+    source = "T = TypeVar('T')\nclass {0}(BaseModel, Generic[T]): x: T{1}\nCard = {0}[int]"
+    old, plain = (holder(source.format(name, "")) for name in ("Box", "Crate"))
+    new = holder(source.format("Crate", "; __tag__ = 'Box'"))
+    for reader, writer in ((old, new), (new, old), (new, plain)):
+        assert type(read_as(reader, writer, writer.Card(x=1))) is reader.Card
+
+
 def test_two_fields_may_exchange_their_names() -> None:
     old = holder("class Card(BaseModel): fax: str = ''; phone: str = ''")
     new = holder(f"class Card(BaseModel): {PHONE}; fax: Annotated[str, StoredAs('phone')] = ''")

@@ -14,7 +14,6 @@ Likewise a retired part stays in the fingerprint after its line is deleted, and 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial, reduce
-from operator import or_
 from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
@@ -57,7 +56,7 @@ class Calls(NamedTuple):
         if self.untagged or not (tags := unknown_tags(self.schema(version), receiver)):
             return self
         members = (without_tags(each, tags) for each in union_members(self.union))
-        return self._replace(union=reduce(or_, members), untagged=tags)
+        return self._replace(union=reduce(lambda one, other: one | other, members), untagged=tags)
 
     def tag_remover(self, version: int) -> Callable[[bytes], bytes]:
         """Return the function that turns what the code encodes into one of these calls."""

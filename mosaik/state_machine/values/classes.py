@@ -436,6 +436,8 @@ class Classes:
     def _named(self, name: str) -> list[Any]:
         """Return the declared classes with a name. Only a generic model has its arguments in that."""
         exact = [cls for cls in self.declared if name_of(cls) == name]
+        if "[" in name:  # mosaik 0.11 ignored the tag of such a model.
+            exact = exact or [cls for cls in self.declared if cls.__name__ == name]
         return exact or [cls for cls in self.declared if name_of(cls) == name.partition("[")[0]]
 
     def find(self, header: Header) -> Any:
@@ -489,7 +491,10 @@ def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:
 
 
 def name_of(cls: Any) -> str:
-    """Return the name under which a declared class is saved."""
+    """Return the name under which a declared class is saved. `Box[int]` has the tag of `Box`."""
+    origin = is_model(cls) and cls.__pydantic_generic_metadata__["origin"]
+    if origin and "__tag__" in vars(origin):
+        return name_of(origin) + "".join(cls.__name__.partition("[")[1:])
     return str(vars(cls).get("__tag__", cls.__name__))
 
 

@@ -8,6 +8,7 @@ from mosaik import IdempotencyConflict, Unknown
 from mosaik.state_machine.protocol.state_machine import internals_of, result_codec_of
 from mosaik.state_machine.values.result_codec import UnavailableResult
 from mosaik.testing import MachineHarness
+from tests.client.processes import ClientProcess
 from tests.groups.upgrades.test_calls import UNTIL_TIMER, rollout
 from tests.schema.calls.support import release
 
@@ -95,7 +96,7 @@ def test_rename_keeps_results_keys_and_timers_through_a_rollout_and_back(new: An
         assert find(group.client(OLD), OLD, "timer") == OLD.make("timer")
 
 
-def find(client: Any, code: Any, text: str) -> Any:
+def find(client: ClientProcess, code: Any, text: str) -> Any:
     return client.run(lambda it: it.query(code.Shop.find(code.make(text))))
 
 
