@@ -59,7 +59,7 @@ class Tree:
     <kids: "list[Tree]">
     <seen: int> = field(default=0, init=False)
 
-CARDS = Card(<fax_no>="1"), Card(home="2"), Card(<age>=3, home="4")
+CARDS = Card(<fax_no>="1"), Card(home="2"), Card(<age>=3)
 
 @task
 async def notify(run: TaskRun, <card: Card>) -> None: ...
