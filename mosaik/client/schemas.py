@@ -51,9 +51,14 @@ def compare_with_member(
 def _is_compatible(
     commands: Calls, version: int, theirs: Mapping[str, str], their_optional: Collection[str]
 ) -> bool:
+    commands = commands.tagged_like(version, theirs)
     name, ours = commands.machine, commands.schema(version)
     our_optional = call_defaults(commands.union, version, added_paths(theirs, ours))
     return not (
-        describe_refusals(compare_calls(name, ours, theirs, their_optional, version))
-        and describe_refusals(compare_calls(name, theirs, ours, our_optional, version))
+        describe_refusals(
+            compare_calls(name, ours, theirs, their_optional, version, is_client=True)
+        )
+        and describe_refusals(
+            compare_calls(name, theirs, ours, our_optional, version, is_client=True)
+        )
     )

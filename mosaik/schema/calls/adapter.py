@@ -8,20 +8,26 @@ A receiver is a member, for a client; the leader, for a member; and the record i
 An idempotency key comes with a fingerprint of its command, which the group compares with that of the first
 use. Older code knows no added part, so the fingerprint is that of the command without the added parts that
 have their default. Whoever knows that a part was added, and finds it at its default, computes it again.
+Likewise a retired part stays in the fingerprint after its line is deleted, and is filled in for that.
 """
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property, partial, reduce
 from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
+from mosaik.encoding.annotations import union_members
 from mosaik.encoding.codec import Codec
+from mosaik.encoding.wire_type import without_tags
 from mosaik.errors import CodecError
 from mosaik.primitives.session_header import FINGERPRINT_SIZE, KEY_SIZE, unwrap
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.editor import Editor, Edits
+from mosaik.schema.calls.members import is_narrowed
+from mosaik.schema.calls.retired import retired_defaults
+from mosaik.schema.calls.tags import unknown_tags, untagged_parts
 from mosaik.schema.calls.tree import Pairs, Part, Record, tree_of
 
 
@@ -31,12 +37,34 @@ def fingerprint_of(canonical: bytes) -> bytes:
 
 
 class Calls(NamedTuple):
-    """The commands or the queries that a `Machine` declares. ``kind`` is "command" or "query"."""
+    """The commands or the queries that a `Machine` declares. ``kind`` is "command" or "query".
+
+    ``describe`` returns the schema of a version without some tags. These calls lack the ``untagged`` ones.
+    """
 
     machine: str
     kind: str
     union: Any
-    schema: Callable[[int], Mapping[str, str]]
+    describe: Callable[[int, frozenset[str | int]], Mapping[str, str]]
+    untagged: frozenset[str | int] = frozenset()
+
+    def schema(self, version: int) -> Mapping[str, str]:
+        return self.describe(version, self.untagged)
+
+    def tagged_like(self, version: int, receiver: Mapping[str, str]) -> "Calls":
+        """Return these calls without the tags that the receiver lacks; see `mosaik.schema.calls.tags`."""
+        if self.untagged or not (tags := unknown_tags(self.schema(version), receiver)):
+            return self
+        members = (without_tags(each, tags) for each in union_members(self.union))
+        return self._replace(union=reduce(lambda one, other: one | other, members), untagged=tags)
+
+    def tag_remover(self, version: int) -> Callable[[bytes], bytes]:
+        """Return the function that turns what the code encodes into one of these calls."""
+        if not self.untagged:
+            return bytes
+        tree = tree_of(self.describe(version, frozenset()))
+        edits = Edits(untagged=untagged_parts(tree, tree_of(self.schema(version))))
+        return Editor(self.machine, self.kind, tree, edits).apply
 
     def adapter(self, version: int, receiver: Mapping[str, str]) -> "Adapter | None":
         """Return the adapter from a version to the receiver's schema, or None if they are equal."""
@@ -57,7 +85,8 @@ class Adapter:
         receiver: Mapping[str, str],
         added: Mapping[str, bytes] = {},
     ) -> None:
-        self._calls = calls
+        self._calls = calls = calls.tagged_like(version, receiver)
+        self.without_tags: Final = calls.tag_remover(version)
         own, other = tree_of(calls.schema(version)), tree_of(receiver)
         pairs = Pairs(other, own)
         new = [*pairs.new_fields()]
@@ -80,14 +109,19 @@ class Adapter:
             omit=omit,
             plain={ours for theirs, ours in pairs.records if ours.is_model and not theirs.is_model},
             lacking=lacking.union(new),
-            narrower={
-                ours: theirs for theirs, ours in pairs.parts if theirs.members < ours.members
-            },
+            narrower={ours: theirs for theirs, ours in pairs.parts if is_narrowed(ours, theirs)},
         )
         editor = partial(Editor, calls.machine, calls.kind, own)
         self._strict = editor(edits)
         self._lenient = editor(edits._replace(lacking=(), narrower={}))
         self._to_earliest = editor(Edits(omit=omit | self.implied))
+        # Calls and fingerprints may always have lacked the others.
+        spelled_out = {
+            part: default
+            for part, default in retired_defaults(other).items()
+            if default and not part.default and part.path not in added
+        }
+        self._to_undeleted = Editor(calls.machine, calls.kind, other, Edits(fill=spelled_out))
 
     @cached_property
     def _codec(self) -> Codec[Any]:
@@ -95,7 +129,14 @@ class Adapter:
 
     def adapt(self, call: bytes) -> bytes:
         """Return a call in the receiver's terms, or raise `Lacking`."""
-        return self._strict.apply(call)
+        return self._strict.apply(self.without_tags(call))
+
+    def with_retired(self, call: bytes) -> bytes:
+        """Return a call with the retired parts that its sender has deleted, or else ``call`` itself."""
+        return self._to_undeleted.apply(call)
+
+    def _earliest(self, call: bytes) -> bytes:
+        return self._to_earliest.apply(self.with_retired(call))
 
     def adapt_key(
         self, key: bytes, call: bytes, complete: Callable[[bytes], bytes] = bytes
@@ -107,17 +148,17 @@ class Adapter:
         with suppress(
             Exception
         ):  # `__post_init__` may store anything. The key then stays as it is.
-            if key and self._to_earliest.apply(call) is not call:
-                command = self._codec.decode(complete(call))
+            if key and self._earliest(untagged := self.without_tags(call)) is not call:
+                command = self._codec.decode(complete(untagged))
                 canonical = self._codec.encode_canonical(command, keep_unset=True)
-                return key[:KEY_SIZE] + fingerprint_of(self._to_earliest.apply(canonical))
+                return key[:KEY_SIZE] + fingerprint_of(self._earliest(canonical))
         return key
 
     def adapt_payload(self, payload: bytes) -> bytes:
         """Do `adapt` and `adapt_key` behind any header, but keep what the receiver will refuse."""
         try:
             header, call = unwrap(payload)
-            adapted = call and self._lenient.apply(call)
+            adapted = call and self._lenient.apply(self.without_tags(call))
         except CodecError:
             return payload
         key = b"" if header is None else header.key

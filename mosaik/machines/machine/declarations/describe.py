@@ -125,7 +125,7 @@ class _Describer:
 
     def attribute(self, name: str) -> Attribute:
         attribute, index = self._state.attributes[name], self._state.indexes.get(name)
-        label = attribute.where.rpartition(".")[2]
+        label = attribute.label
         return Attribute(
             union_of(map(_as_plain_dict, self._type(attribute.of))),
             label="" if label == name else label,
@@ -208,7 +208,7 @@ class _Describer:
         elif origin is tuple and hasattr(of, "__args__") and ... not in arguments:
             yield self._tuple(arguments, aliases)
         else:
-            if is_model(origin) and (generic := origin.__pydantic_generic_metadata__)["origin"]:
+            if is_model(of) and (generic := of.__pydantic_generic_metadata__)["origin"]:
                 origin, arguments = generic["origin"], generic["args"]
             types = [self._type(each, aliases) for each in arguments]
             for each in _variables_of(origin)[len(types) :]:

@@ -19,12 +19,13 @@ calls. They are converted to rows whenever rows are needed.
 """
 
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 from mosaik.encoding.records import retired_of
 from mosaik.errors import (
@@ -57,13 +58,17 @@ from mosaik.machines.machine.declarations.schedule import (
     timers_in,
 )
 from mosaik.machines.machine.evaluation.budget import Budget
-from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.evaluation.commands_in_force import (
+    CommandsInForce,
+    require_not_retired,
+)
 from mosaik.machines.machine.evaluation.effects import (
     CommandEffects,
     CommandStatus,
     decode_effects,
     encode_effects,
 )
+from mosaik.machines.machine.evaluation.held_calls import require_held_calls_fit
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
@@ -73,9 +78,6 @@ from mosaik.machines.machine.evaluation.pending_defaults import (
     set_marks,
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
-from mosaik.machines.machine.evaluation.retirement import (
-    require_timers_fit,
-)
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.transaction import Transaction, assigned_form
 from mosaik.machines.machine.evaluation.transition import Transition
@@ -90,6 +92,7 @@ from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.recorded import call_defaults_of, is_typed, read_record, structure_of
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -172,7 +175,7 @@ class Runner:
         #: No event after this revision is of mosaik 0.9.
         self._old_events_revision = 0
         self.current: Final = _Current()
-        self.settings: Final = SettingsGuard(machine, definition.state.attributes, definition.local)
+        self.settings: Final = SettingsGuard(machine, definition.stored_names, definition.local)
         #: Lets any thread fork the applied rows between two entries.
         self._changing: Final = threading.RLock()
         #: None until the machine has joined.
@@ -187,6 +190,8 @@ class Runner:
         self.on_modified: Callable[[Any, list[str]], None] | None = None
         #: The attributes of a machine that has not joined, as far as they were used.
         self._plain: Final[dict[str, Any]] = {}
+        self._result_codecs: Final = WeakSet[ResultCodec]()
+        self._result_tags: tuple[Mapping[str, str], Mapping[str, str]] = {}, {}
         self._staged: Rows | None = None
         self._staged_events: Final[list[tuple[str, bytes]]] = []
 
@@ -194,7 +199,20 @@ class Runner:
     def results(self) -> ResultCodec:
         machine = self._machine
         declared = machine.command_type, machine.query_type, machine.result_type
-        return ResultCodec(declared, omits_since=False)
+        return self.bind_results(ResultCodec(declared, omits_since=False))
+
+    def bind_results(self, codec: ResultCodec) -> ResultCodec:
+        """Give a codec the tags of the record in force, now and whenever that changes."""
+        with self._changing:
+            self._result_codecs.add(codec)
+            codec.retag(*self._result_tags)
+        return codec
+
+    def _retag_results(self, schema: RowSchema) -> None:
+        with self._changing:
+            self._result_tags = schema.history.former_tags, schema.recorded_tags
+            for codec in self._result_codecs:
+                codec.retag(*self._result_tags)
 
     def join(self, context: Callable[[], ApplyContext], budget: Callable[[], Budget]) -> None:
         """From now on, only effects change the state. The arguments are called for queries."""
@@ -206,9 +224,9 @@ class Runner:
         """Read rows with the defaults of a record, and let commands write only what it has."""
         state = self.definition.state
         self.record = record
-        vars(self).pop("results", None)
         self.commands = CommandsInForce(self.definition, record)
         self.schema = schema = self.definition.row_schema(record)
+        self._retag_results(schema)
         self._defaults = defaults = read_defaults(state, schema)
         self._has_pending_arguments = _has_pending_arguments(record)
         self._workspace = Workspace(state, schema, defaults, checks_reads=True)
@@ -227,7 +245,9 @@ class Runner:
         # The copy has real containers in place of views.
         encoded = self.definition.encode_scheduled(copy_value(call), version, verb)
         is_migration = version > self.record.version  # That precedes its record.
-        return encoded if is_migration else self.commands.limit(encoded, f"it {verb}s")
+        if is_migration:
+            return self.commands.without_tags(encoded)
+        return self.commands.defer(encoded, f"it {verb}s")
 
     # -- attributes ---------------------------------------------------------------------------------
 
@@ -416,7 +436,7 @@ class Runner:
             command = self.commands.read(timer.command)
         elif type(command) is FinishRun and command.command:
             transaction.ends_task = True
-            command = self.commands.admit(command.command)
+            command = self.commands.admit(command.command, has_caller=False)
             if (required := self.definition.required_version(command)) > version:
                 raise AdditionNotInForce.of(f"it needs version {required}")
         else:
@@ -425,12 +445,7 @@ class Runner:
             raise CodecError(
                 f"{preview(command)} is not a command of {type(self._machine).__name__}"
             )
-        if handler.method.retired <= version:
-            text = f"{handler.method.name} was retired in version {handler.method.retired}"
-            refusal = Rejected(f"the command {text}; update the caller")
-            if transaction.ends_task:  # Keep the task, because its result would be lost.
-                raise CodecError(f"the command {text}")
-            return CommandEffects(CommandStatus.REJECTED, self._encode_result(refusal))
+        require_not_retired(handler.method, version, has_caller=has_caller)
         try:
             result = handler.run(self._machine, command)
             transaction.update_indexes(is_final=True)
@@ -595,7 +610,7 @@ class Runner:
             is_conversion = is_typed(record) and not is_typed(self.record)
             transition.finish(new, definition.drops(version), checks_all=is_conversion)
         if reached < version or record.schema != self.record.schema:
-            require_timers_fit(self.definition, draft.rows, version)
+            require_held_calls_fit(self.definition, draft.rows, self.record, record, budget.check)
         if version == self._machine.version:  # An earlier version may lack the attribute.
             access = Access(draft.rows, final.codec, budget.check, is_query=False)
             add(Transaction(final, access).kept_defaults())
@@ -710,7 +725,7 @@ class Runner:
 
 
 def _has_pending_arguments(record: MachineRecord) -> bool:
-    return not call_defaults_of(record).keys() <= dict(record.schema).keys()
+    return not call_defaults_of(record).keys() <= recorded_calls(record).keys()
 
 
 def _succeeded(result: int | None, changes: list[Change]) -> Evaluated:

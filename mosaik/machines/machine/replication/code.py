@@ -11,14 +11,15 @@ from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from msgspec import DecodeError
+from msgspec.structs import replace
 
 from mosaik.errors import GroupMismatch
 from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
+from mosaik.machines.machine.evaluation.held_calls import find_timer_of
 from mosaik.machines.machine.evaluation.pending_defaults import marks_in
-from mosaik.machines.machine.evaluation.retirement import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import recording
@@ -32,6 +33,7 @@ from mosaik.primitives.machine_record import MachineRecord, with_protocol
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import (
     SchemaChange,
     Verdict,
@@ -70,6 +72,7 @@ class RowsCode(MachineCode):
         self._definition = runner.definition
         # The leader asks at each poll.
         self._amended = lru_cache(maxsize=1)(partial(recording.amended, self._definition))
+        self._record_after = lru_cache(maxsize=2)(self._tagged_like)
         super().__init__(machine)
 
     def record(self, version: int) -> MachineRecord:
@@ -77,22 +80,26 @@ class RowsCode(MachineCode):
         schema = self._definition.state_schema if version == self.version else None
         return with_contents(super().record(version), Recorded(schema))
 
+    def _tagged_like(self, previous: MachineRecord, version: int) -> MachineRecord:
+        """Do `record`, without the tags that the calls have not had so far."""
+        calls = self._definition.commands_under(previous).schema(version)
+        return replace(self.record(version), schema=tuple(sorted(calls.items())))
+
     def successor(self, previous: MachineRecord | None, version: int) -> MachineRecord:
         if previous is None:
             return recording.first(self._definition, self.record(version))
         marks = marks_in(self._runner.rows)
         previous = self._own_part(previous)
-        return recording.successor(self._definition, self.record(version), previous, marks)
+        structure = self._record_after(previous, version)
+        return recording.successor(self._definition, structure, previous, marks)
 
     def amended(self, record: MachineRecord) -> MachineRecord:
         return self._amended(record, marks_in(self._runner.rows)) if is_pinned(record) else record
 
     def has_changes(self, record: MachineRecord) -> bool:
-        return record.version == self.version and structure_of(record) != self._structure
-
-    @cached_property
-    def _structure(self) -> bytes:
-        return structure_of(self.record(self.version))
+        if record.version != self.version:
+            return False
+        return structure_of(record) != structure_of(self._record_after(record, self.version))
 
     @cached_property
     def declaration(self) -> MachineRecord:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -133,7 +140,7 @@ class RowsCode(MachineCode):
             return [needs_mark(text, "Check the node that wrote it")]
 
     def _compare(self, record: MachineRecord) -> list[SchemaChange]:
-        changes = self._compare_commands(dict(record.schema), record.version, record.version)
+        changes = self._compare_commands(recorded_calls(record), record.version, record.version)
         if record.version < self.version:
             in_force = dict(self.schemas[record.version - 1])
             marked = self._compare_commands(in_force, self.version, record.version)
@@ -156,12 +163,11 @@ class RowsCode(MachineCode):
     def _compare_commands(
         self, recorded: dict[str, str], version: int, in_force: int
     ) -> list[SchemaChange]:
-        own = dict(self.schemas[version - 1])
+        calls = self._definition.command_calls.tagged_like(version, recorded)
+        own = calls.schema(version)
         if own == recorded:
             return []
-        defaults = call_defaults(
-            self._definition.command_type, version, own.keys() - recorded.keys()
-        )
+        defaults = call_defaults(calls.union, version, own.keys() - recorded.keys())
         return compare_calls(self._name, recorded, own, defaults, in_force)
 
     def stored_attributes(self) -> list[str]:
