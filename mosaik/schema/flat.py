@@ -23,7 +23,8 @@ from urllib.parse import unquote
 from msgspec.structs import replace
 
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.compare import key_classes
+from mosaik.schema.change import SchemaChange, needs_mark
+from mosaik.schema.compare import Change, Kind, key_classes
 from mosaik.schema.contents import EncodedDefaults, Recorded
 from mosaik.schema.history import History
 from mosaik.schema.model import (
@@ -102,6 +103,18 @@ def lift(record: MachineRecord, code: StateSchema) -> Recorded:
         return contents
     lifter = _Lifter(items, code, record.version)
     return replace(contents, schema=lifter.schema(), history=lifter.history())
+
+
+def refuse_lost_class(change: Change) -> SchemaChange | None:
+    """Word the refusal of a class that has replaced one which a flat record does not name."""
+    if change.kind is not Kind.RETYPED or change.old not in ("record", "enum"):
+        return None
+    refusal = needs_mark(
+        f"{change.subject} has {change.new} in place of a class that mosaik 0.11 has recorded",
+        'If it was renamed, give it `__tag__ = "OLD_NAME"`. Otherwise upgrade mosaik with the earlier '
+        "classes first",
+    )
+    return refusal._replace(subject=change.subject)
 
 
 def with_defaults(record: MachineRecord, defaults: EncodedDefaults) -> MachineRecord:

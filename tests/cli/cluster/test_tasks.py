@@ -95,10 +95,10 @@ async def test_secrets_of_a_task_and_of_its_returned_command_are_masked(project:
     ("edit", "expected"),
     [
         ({}, "no changes"),
-        ({"= 1)": "= 2)"}, "free        default of charge(cents): 1 -> 2 (new tasks only)"),
-        ({"= 1)": "= 1, tip: int = 0)"}, "addition    argument charge(tip)"),
-        ({"int = 1": "str = ''"}, "needs mark  argument charge(cents) was changed"),
-        ({"report": "export"}, "addition    task export"),
+        ({"= 1)": "= 2)"}, "free          default of charge(cents): 1 -> 2 (new tasks only)"),
+        ({"= 1)": "= 1, tip: int = 0)"}, "addition      argument charge(tip)"),
+        ({"int = 1": "str = ''"}, "needs mark    argument charge(cents) was changed"),
+        ({"report": "export"}, "addition      task export"),
     ],
 )
 async def test_schema_file_and_check_name_tasks_plainly(
@@ -120,7 +120,7 @@ async def test_schema_check_refuses_a_removed_task_while_it_has_calls(project: P
         project.edit({"charge": "bill", "report": "export"}, SHOP)
         status, text = await project.check("")
         assert status == 1
-        assert "needs mark  task charge was removed or renamed, but it has pending" in text
+        assert "needs mark    task charge was removed or renamed, but it has pending" in text
         assert "@task(name='charge')" in text
         await group.cancel_task(id)
         assert (await project.check(""))[0] == 0

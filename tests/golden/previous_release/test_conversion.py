@@ -8,7 +8,7 @@ import pytest
 
 from bench.commits import wrapper_of
 from mosaik import Operator
-from mosaik.errors import GroupError, VersionNotInForce
+from mosaik.errors import GroupError, GroupTerminated, VersionNotInForce
 from mosaik.schema.recorded import is_typed
 from mosaik.state import StateReader
 from mosaik.state.text import to_json
@@ -97,6 +97,20 @@ async def test_row_that_contradicts_the_code_is_named_and_can_be_repaired(
             await group.upgrade()
             assert not (await group.inspect()).pending_changes
             assert await group.query(machine.everything()) == f"5 now {item} next"
+
+
+async def test_class_that_is_renamed_with_the_upgrade_needs_its_tag(
+    tmp_path: Path, old: Release
+) -> None:
+    await old.visit("use", {tmp_path: edits.ORIGINAL})
+    renamed = edits.ORIGINAL.replace("Order", "Sale")
+    with pytest.raises(GroupTerminated, match="__tag__"):
+        async with running(tmp_path, load(renamed)):
+            pass
+    machine = load(renamed.replace("Sale:", 'Sale:\n    __tag__ = "Order"'))
+    async with running(tmp_path, machine) as group:
+        await group.upgrade()
+        assert await group.query(machine.everything()) == "5 now"
 
 
 async def test_mixed_group_bootstraps_grows_and_can_go_back_until_it_is_upgraded(

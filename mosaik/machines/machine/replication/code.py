@@ -43,6 +43,7 @@ from mosaik.schema.change import (
 )
 from mosaik.schema.compare import compare
 from mosaik.schema.contents import Recorded
+from mosaik.schema.flat import refuse_lost_class
 from mosaik.schema.recorded import (
     has_rows,
     is_pinned,
@@ -155,7 +156,7 @@ class RowsCode(MachineCode):
         old = schema.stored if recorded.schema is None else recorded.schema.without_retired()
         flaw = partial(default_flaw, state, schema)
         differences = compare(self._name, old, own, recorded.history, version)
-        changes = [judge(each, version, flaw) for each in differences]
+        changes = [refuse_lost_class(each) or judge(each, version, flaw) for each in differences]
         if not is_typed(record):
             changes += [addition(_CONVERSION), *edited_fingerprints(state, schema, record)]
         return [*changes, *edited_defaults(state, schema)]
