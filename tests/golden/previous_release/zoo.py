@@ -1,6 +1,8 @@
-"""Many types, each with values that a type checker accepts for it. Both releases import this module."""
+"""Many types, each with values that it allows. Both releases import this module."""
 
-# pyright: basic
+# Some classes are made at run time, and models get values that they convert.
+# pyright: basic, reportInvalidTypeForm=false, reportArgumentType=false, reportCallIssue=false
+# pyright: reportAttributeAccessIssue=false
 # mypy: ignore-errors
 
 import ipaddress

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import chdir
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -23,6 +23,7 @@ from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.cli import main as mosaik
 from mosaik.errors import NotRetained, StorageMismatch
 from mosaik.groups.runtime import lifecycle
+from mosaik.groups.runtime.machine import apply
 from mosaik.machines import Counter
 from mosaik.state import StateReader
 from mosaik.storage.backup.format import check_backup, read_snapshot
@@ -149,8 +150,10 @@ async def test_plain_machine_starts_from_its_snapshot_of_0_9() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_online", [True, False])
 async def test_history_begins_after_a_retained_old_snapshot_and_says_so(
-    is_online: bool, caplog: pytest.LogCaptureFixture
+    is_online: bool, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The conversion of the schema would add a third snapshot.
+    monkeypatch.setattr(apply, "is_conversion", Mock(return_value=False))
     async with running("depot", Depot()) as (_, group):
         state = await group.query(Depot.describe())
         assert "pear" in state

@@ -86,7 +86,9 @@ async def test_every_member_names_the_row_that_does_not_fit(
     await until(
         lambda: (
             not any(
-                bond.peer_failure for bond in follower.group.bonds() if bond.remote == leader.peer
+                bond.peer_failure
+                for bond in follower.group._running.bonds
+                if bond.remote == leader.peer
             )
         )
     )
