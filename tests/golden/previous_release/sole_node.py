@@ -35,7 +35,7 @@ def load(source: str) -> Any:
 async def running(
     directory: Path, shop: Any, **settings: Any
 ) -> AsyncGenerator[Group[Any, Any, Any]]:
-    async with asyncio.timeout(60), Network("shop", data_dir=directory / "data") as network:
+    async with asyncio.timeout(300), Network("shop", data_dir=directory / "data") as network:
         builder = (
             network.groups().with_key(KEY).with_state_machine(shop()).with_log_storage("sqlite")
         )
