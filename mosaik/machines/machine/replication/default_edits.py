@@ -15,6 +15,7 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema import flat
 from mosaik.schema.change import SchemaChange, Verdict, needs_mark
+from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.stream import Writer, pack
 
 
@@ -90,7 +91,7 @@ def _edit(
 
 def _encode(state: DeclaredState, value: Any) -> bytes:
     try:
-        return encode_value(state.classes_for(None), value)
+        return encode_value(state.classes_for(None), copy_value(value))
     except UNSAVABLE:
         return b""
 
