@@ -1,4 +1,4 @@
-"""The service under FastAPI. Each process is a member of the group."""
+"""The service under FastAPI. It connects to the `mosaik node` that runs it, or else embeds a member."""
 
 from typing import Annotated
 
@@ -6,9 +6,9 @@ from fastapi import FastAPI, Header
 from shop import NewOrder, Order, Page, Shop
 
 from mosaik import MosaikError
-from mosaik.web import EmbeddedMember, error_handler
+from mosaik.web import Member, error_handler
 
-member = EmbeddedMember(Shop)
+member = Member(Shop)
 app = FastAPI(lifespan=member.lifespan, exception_handlers={MosaikError: error_handler})
 
 

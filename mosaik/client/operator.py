@@ -28,6 +28,7 @@ from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.validation import Seconds, seconds
 from mosaik.admin.rewind import RewindReport, plan_rewinds
 from mosaik.client.connection import authenticate
+from mosaik.client.parent_node import load_client_config
 from mosaik.client.search import MemberSearch, most_specific
 from mosaik.client.settings import (
     check_addresses,
@@ -36,7 +37,6 @@ from mosaik.client.settings import (
     read_settings,
     select_group,
 )
-from mosaik.config import Config
 from mosaik.errors import (
     CodecError,
     ConfigError,
@@ -172,10 +172,11 @@ class Operator:
         """Create an operator from a configuration file and the environment, as `Client.from_config` does.
 
         Args:
-            path: The TOML file. A member's file works. Defaults to the file that `MOSAIK_CONFIG` names.
+            path: The TOML file. A member's file works. Defaults to the settings of the `mosaik node`
+                that runs this program, or else to the file that `MOSAIK_CONFIG` names.
             group: The name of a configured group, or else an id as for `Operator`.
         """
-        config, group = select_group(Config.load(path), group)
+        config, group = select_group(load_client_config(path), group)
         return cls(**read_settings(config), group=group)
 
     async def status(self, member: PeerId | str | None = None) -> GroupReport:

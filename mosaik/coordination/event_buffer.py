@@ -43,11 +43,16 @@ class EventBuffer:
         self._target: Final = target
         self._request: Final = request
         self._timeout: Final = timeout
-        self._cluster = cluster
+        self.cluster = cluster
         self._open: asyncio.Future[EventPage] | None = None
         #: What the reader waits for, and the loop time at which it gives up.
         self._arrival: asyncio.Future[None] | None = None
         self._deadline = 0.0
+
+    def restarted(self, since: int | None) -> "EventBuffer":
+        """End this buffer's request, and return a new buffer for the same keys in any cluster."""
+        self._cancel()
+        return EventBuffer(self._target, replace(self._request, since=since), self._timeout, b"")
 
     def receive(self) -> asyncio.Future[None]:
         """Wait for a part or a page, which may be empty. See `Watch` for the errors."""
@@ -56,13 +61,13 @@ class EventBuffer:
         self._deadline = loop.time() + self._timeout
         if self._open is None:
             # The first request does not wait, or it could move to another cluster unnoticed.
-            self._ask(self._request.wait if self._cluster else 0.0, self._timeout)
+            self._ask(self._request.wait if self.cluster else 0.0, self._timeout)
         return arrival
 
     def _ask(self, wait: float, timeout: float) -> None:
         request = replace(self._request, since=self.since, skip=self._skip, wait=wait)
         try:
-            require_cluster(self._target, self._cluster)
+            require_cluster(self._target, self.cluster)
             self._open = follow_events(self._target, request, min(timeout, 2 * MAX_WAIT), self)
         except MosaikError as error:
             self._on_error(error)
@@ -75,8 +80,8 @@ class EventBuffer:
 
     def add(self, page: EventPage, cluster: bytes) -> None:
         """See `Follower`."""
-        self._cluster = self._cluster or cluster
-        if cluster != self._cluster:
+        self.cluster = self.cluster or cluster
+        if cluster != self.cluster:
             self._cancel()  # The next request finds that the cluster has been replaced.
             return
         self.events.extend(page.events)

@@ -1,30 +1,36 @@
-"""A member that lives as long as an ASGI application."""
+"""The group of an ASGI application, whether its member is embedded or runs beside it."""
 
 import asyncio
 import os
+import warnings
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
+from mosaik.client import Client
+from mosaik.client.parent_node import has_parent_node
 from mosaik.config import PATH_VARIABLE
 from mosaik.errors import ConfigError
 from mosaik.groups import Group
 from mosaik.network import Network
 from mosaik.state_machine.protocol.state_machine import StateMachine
+from mosaik.web.handle import GroupHandle
 
 C = TypeVar("C")
 Q = TypeVar("Q")
 R = TypeVar("R")
 
 
-class EmbeddedMember(Generic[C, Q, R]):
-    """Runs a member of the configured `[group]` in an application: `FastAPI(lifespan=member.lifespan)`.
+class Member(Generic[C, Q, R]):
+    """Gives an application the configured `[group]`: `FastAPI(lifespan=member.lifespan)`.
 
+    Under `mosaik node -- COMMAND`, it connects to that node. Otherwise it runs a member in this process.
     Creating it reads no file, so a test can import the application without a configuration.
 
     Args:
         machine: The machine's class, or a function that returns a new machine.
         config: The TOML file. Defaults to the one that `MOSAIK_CONFIG` names, or else `./mosaik.toml`.
+            Under `mosaik node`, the settings of that node apply instead.
 
     Raises:
         ConfigError: `machine` is an instance.
@@ -37,14 +43,14 @@ class EmbeddedMember(Generic[C, Q, R]):
     ) -> None:
         if not callable(machine):
             raise ConfigError(
-                f"each start needs a new machine; write EmbeddedMember({type(machine).__name__})"
+                f"each start needs a new machine; write Member({type(machine).__name__})"
             )
         self._machine = machine
         self._config = config
-        self._group: Group[C, Q, R] | None = None
+        self._group: GroupHandle[C, Q, R] | None = None
 
     @property
-    def group(self) -> Group[C, Q, R]:
+    def group(self) -> GroupHandle[C, Q, R]:
         """The handle for the handlers. A test assigns that of a `mosaik.testing.MemoryGroup`.
 
         Raises:
@@ -58,20 +64,28 @@ class EmbeddedMember(Generic[C, Q, R]):
         return self._group
 
     @group.setter
-    def group(self, group: Group[C, Q, R]) -> None:
+    def group(self, group: GroupHandle[C, Q, R]) -> None:
         self._group = group
 
     @asynccontextmanager
     async def lifespan(self, _app: object = None, /) -> AsyncGenerator[None]:
-        """Run the node within this context. It does not wait for a leader, because each call does.
+        """Run the node or the client within this context. It waits for no leader, because each call does.
 
         While a group that a test has assigned is open, it starts no node and reads no file.
 
-        The errors are those of `Network.start` and `Network.join`, and `ConfigError` if the assigned
-        group belongs to another event loop.
+        The errors are those of `Network.start` and `Network.join`, or of `Client.from_config`. It raises
+        `ConfigError` if the assigned group belongs to another event loop.
         """
         if _is_in_use(self._group):
             yield
+            return
+        if has_parent_node():
+            client = self._group = Client.from_config(machine=self._machine())
+            try:
+                yield
+            finally:
+                self._group = None
+                await client.close()
             return
         path = self._config or os.environ.get(PATH_VARIABLE) or "mosaik.toml"
         async with (
@@ -79,6 +93,18 @@ class EmbeddedMember(Generic[C, Q, R]):
             network.join(machine=self._machine()) as self._group,
         ):
             yield
+
+
+class EmbeddedMember(Member[C, Q, R]):
+    """The deprecated name of `Member`."""
+
+    def __init__(
+        self,
+        machine: Callable[[], StateMachine[C, Q, R]],
+        config: str | os.PathLike[str] | None = None,
+    ) -> None:
+        warnings.warn("EmbeddedMember is now mosaik.web.Member", DeprecationWarning, stacklevel=2)
+        super().__init__(machine, config)
 
 
 def _is_in_use(group: object) -> bool:

@@ -1,4 +1,4 @@
-"""`EmbeddedMember`, and the response to a bug in its machine."""
+"""`Member`, and the response to a bug in its machine."""
 
 import asyncio
 import shutil
@@ -8,7 +8,7 @@ import pytest
 
 from mosaik import CommandFailed, ConfigError, GroupKey, Machine, command
 from mosaik.testing import MemoryGroup
-from mosaik.web import EmbeddedMember, error_handler
+from mosaik.web import EmbeddedMember, Member, error_handler
 from tests.docs.pages import ROOT
 
 
@@ -23,7 +23,14 @@ class Buggy(Machine, name="buggy"):
 
 def test_group_before_the_lifespan_names_the_remedy() -> None:
     with pytest.raises(ConfigError, match="lifespan=member"):
-        _ = EmbeddedMember(Buggy).group
+        _ = Member(Buggy).group
+
+
+def test_embedded_member_is_a_deprecated_name() -> None:
+    with pytest.deprecated_call(match="mosaik.web.Member"):
+        member = EmbeddedMember(Buggy)
+    with pytest.raises(ConfigError, match="lifespan=member"):
+        _ = member.group
 
 
 @pytest.mark.real_time
@@ -34,7 +41,7 @@ async def test_second_lifespan_keeps_the_data(
     monkeypatch.setenv("MOSAIK_NETWORK__LISTEN", "127.0.0.1:0")
     shutil.copy(ROOT / "examples/orders/mosaik.toml", tmp_path)
     GroupKey.generate().write_file("group.key")
-    member = EmbeddedMember(Buggy)
+    member = Member(Buggy)
     for total in (1, 2):
         async with member.lifespan():
             assert (await member.group.execute(Buggy.add(1), timeout=60)).result == total
@@ -42,7 +49,7 @@ async def test_second_lifespan_keeps_the_data(
 
 @pytest.mark.real_time
 async def test_lifespan_never_replaces_the_group_of_a_test(tmp_path: Path) -> None:
-    member = EmbeddedMember(Buggy, tmp_path / "real.toml")
+    member = Member(Buggy, tmp_path / "real.toml")
 
     async def serve() -> None:
         async with member.lifespan():

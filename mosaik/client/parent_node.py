@@ -1,0 +1,62 @@
+"""How the command of ``mosaik node -- COMMAND`` finds that node.
+
+One environment variable names the node's configuration file, and the options that concern a client. It
+holds paths and addresses, and no secret. The usual variables would not do, because they would also
+override the file of a client for another cluster.
+"""
+
+import os
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from mosaik.config import Config
+from mosaik.errors import ConfigError
+from mosaik.transport.address import HostPort
+
+_VARIABLE: Final = "MOSAIK_PARENT_NODE"
+_PASSED_ON: Final = (
+    "network.bootstrap",
+    "network.allow_group_access",
+    "group.key_file",
+    "group.machine",
+)
+_LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing is bound
+
+
+class _ParentNode(msgspec.Struct, frozen=True):
+    config_file: str | None
+    arguments: dict[str, Any]
+
+
+def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Turn a node's overrides, which include its ``listen``, into those of a client on its host."""
+    host, port = HostPort.parse(arguments["network.listen"])
+    address = HostPort(_LOOPBACK.get(host, host), port)
+    return {
+        "network.advertise": [str(address)],
+        **{name: arguments.get(name) for name in _PASSED_ON},
+    }
+
+
+def describe_node(config_file: str | None, arguments: Mapping[str, Any]) -> dict[str, str]:
+    """Return the environment variables for the command of a node with this file and these overrides."""
+    node = _ParentNode(config_file, client_arguments(arguments))
+    return {_VARIABLE: msgspec.json.encode(node).decode()}
+
+
+def has_parent_node() -> bool:
+    """Return True if this process runs under ``mosaik node``."""
+    return bool(os.environ.get(_VARIABLE))
+
+
+def load_client_config(path: str | os.PathLike[str] | None) -> Config:
+    """Like `Config.load`, but without a path, the settings of the parent node come first."""
+    if path is not None or not has_parent_node():
+        return Config.load(path)
+    try:
+        node = msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode)
+    except msgspec.MsgspecError as error:
+        raise ConfigError(f"{_VARIABLE} is invalid; only `mosaik node` may set it") from error
+    return Config.load(node.config_file, arguments=node.arguments)

@@ -1,0 +1,68 @@
+"""`GroupHandle`, the type of a handle that may be a `Group` or a `Client`."""
+
+from collections.abc import Sequence
+from typing import Protocol, TypeVar, overload
+
+from mosaik._util.validation import Seconds
+from mosaik.coordination.target import Target
+from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.position import Applied
+from mosaik.state_machine.protocol.calls import Returning
+
+C_contra = TypeVar("C_contra", contravariant=True)
+Q_contra = TypeVar("Q_contra", contravariant=True)
+R = TypeVar("R")
+T = TypeVar("T")
+
+
+class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
+    """What `Group` and `Client` share; they document it. `KV`, `Lock` and `watch` accept it too."""
+
+    @property
+    def leader(self) -> PeerId | None:
+        """The leader, if one is known."""
+        ...
+
+    @property
+    def machine_version(self) -> int | None:
+        """The machine version in force, or None while a client is not connected."""
+        ...
+
+    @overload
+    def execute(
+        self,
+        command: Returning[C_contra, T],
+        *,
+        timeout: Seconds | None = ...,
+        idempotency_key: str | None = ...,
+    ) -> Pending[Applied[T]]: ...
+    @overload
+    def execute(
+        self, command: C_contra, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+    ) -> Pending[Applied[R]]: ...
+
+    @overload
+    def execute_many(
+        self, commands: Sequence[Returning[C_contra, T]], *, timeout: Seconds | None = ...
+    ) -> Pending[AppliedRange[T]]: ...
+    @overload
+    def execute_many(
+        self, commands: Sequence[C_contra], *, timeout: Seconds | None = ...
+    ) -> Pending[AppliedRange[R]]: ...
+
+    @overload
+    def query(
+        self, query: Returning[Q_contra, T], consistency: Consistency = ...
+    ) -> Pending[T]: ...
+    @overload
+    def query(self, query: Q_contra, consistency: Consistency = ...) -> Pending[R]: ...
+
+    @overload
+    def query_at(
+        self, query: Returning[Q_contra, T], consistency: Consistency = ...
+    ) -> Pending[QueryResultAt[T]]: ...
+    @overload
+    def query_at(
+        self, query: Q_contra, consistency: Consistency = ...
+    ) -> Pending[QueryResultAt[R]]: ...

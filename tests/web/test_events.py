@@ -1,0 +1,99 @@
+"""`server_sent_events`, as a browser reads it."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from typing import Any
+
+import pytest
+from pydantic import BaseModel, SecretStr
+
+from mosaik import Machine, command
+from mosaik.coordination import KV, Watch, watch
+from mosaik.machines import KeyValue
+from mosaik.testing import MemoryGroup
+from mosaik.web import server_sent_events
+
+
+class Browser:
+    def __init__(self) -> None:
+        self.last_id: str | None = None
+        self.seen: list[str] = []
+        self.value: object = None
+
+    async def read(self, events: Watch[Any], cut_after: str | None = None) -> None:
+        async with aclosing(server_sent_events(events, self.last_id, duration=5)) as body:
+            async for message in body:
+                assert message.endswith(b"\n\n")
+                fields = dict(line.split(": ", 1) for line in message.decode().strip().split("\n"))
+                self.last_id = fields["id"]
+                if "data" in fields:
+                    data = json.loads(fields["data"])
+                    self.seen.append(fields.get("event") or data["key"])
+                    self.value = data.get("value")
+                    if self.seen[-1] == cut_after:
+                        return
+
+
+@pytest.fixture
+async def kv() -> AsyncIterator[KV]:
+    async with MemoryGroup(lambda: KeyValue(history_events=4)) as group:
+        yield KV(group)
+
+
+async def test_browser_that_has_seen_no_event_resumes_without_a_gap(kv: KV) -> None:
+    browser = Browser()
+    await kv.put("before", b"")
+    await browser.read(kv.watch(""))
+    for key in "ab":
+        await kv.put(key, b"")
+        await browser.read(kv.watch(""))
+    assert browser.seen == ["a", "b"]
+
+
+async def test_browser_that_is_cut_off_within_a_revision_loses_no_event(kv: KV) -> None:
+    browser = Browser()
+    await kv.put("x/a", b"")
+    since = await kv.put("x/b", b"")
+    await kv.delete_prefix("x/")
+    await browser.read(kv.watch("", since=since), cut_after="x/a")
+    await browser.read(kv.watch("", since=since))
+    assert browser.seen == ["x/a", "x/a", "x/b"]
+
+
+@pytest.mark.parametrize("cause", ["compacted", "other cluster", "invalid"])
+async def test_id_that_cannot_be_resumed_gives_a_reset_and_then_new_events(
+    kv: KV, cause: str
+) -> None:
+    browser = Browser()
+    revision = await kv.put("first", b"")
+    await browser.read(kv.watch(""))
+    await asyncio.sleep(30)  # The member keeps the events of a recent watch.
+    for _ in range(10 if cause == "compacted" else 1):
+        await kv.put("missed", b"")
+    ids = {"compacted": browser.last_id, "other cluster": f"ab-{revision}", "invalid": "9" * 5000}
+    browser.last_id = ids[cause]
+    await browser.read(kv.watch(""), cut_after="reset")
+    await kv.put("new", b"")
+    await browser.read(kv.watch(""))
+    assert browser.seen == ["reset", "new"]
+
+
+class User(BaseModel):
+    name: str
+    password: SecretStr
+
+
+class Users(Machine, name="users"):
+    @command
+    def add(self, name: str) -> None:
+        self.emit("added", User(name=name, password=SecretStr("hunter2")))
+
+
+async def test_model_arrives_as_one_line_of_json_without_its_secret() -> None:
+    browser = Browser()
+    async with MemoryGroup(Users) as group:
+        await group.execute(Users.add("ann\n\nevent: reset"))
+        await browser.read(watch(group, type=User, since=0))
+    assert browser.value == {"name": "ann\n\nevent: reset", "password": "**********"}
