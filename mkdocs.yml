@@ -129,6 +129,7 @@ nav:
       - reference/groups.md
       - reference/configuration.md
       - reference/cli.md
+      - reference/node-command.md
       - reference/metrics.md
       - reference/store-format.md
       - reference/etcd.md

@@ -34,6 +34,7 @@ _MAX_FILE: Final = 1024 * 1024
 _PATHS: Final = {
     ("network", "data_dir"),
     ("clients", "identity_file"),
+    ("clients", "ticket_file"),
     ("groups", "key_file"),
     ("storage", "encryption_key_file"),
     ("storage", "previous_encryption_key_files"),
@@ -125,6 +126,7 @@ class GroupSection(msgspec.Struct, frozen=True, kw_only=True):
 
     key_file: str | None = None
     machine: str | None = None
+    setup: str | None = None
     issuer_keys: tuple[str, ...] = ()
     issuer: str | None = None
     audience: str | None = None
@@ -185,6 +187,7 @@ class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):
     allow_admin: bool = True
     timeout: Annotated[float, msgspec.Meta(gt=0)] = 10.0
     identity_file: str | None = None
+    ticket_file: str | None = None
 
 
 class MonitoringSection(msgspec.Struct, frozen=True, kw_only=True):

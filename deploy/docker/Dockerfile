@@ -32,4 +32,6 @@ EXPOSE 4433 9100
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
     CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:9100/readyz')"]
 ENTRYPOINT ["mosaik"]
+# An image that adds your application runs it beside the member, and needs no init process:
+#   CMD ["node", "--", "gunicorn", "app:app", "--bind", "0.0.0.0:8000", "--workers", "4"]
 CMD ["node"]

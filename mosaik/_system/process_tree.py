@@ -29,8 +29,26 @@ if sys.platform == "win32":
         ) -> subprocess.Popen[bytes]:
             """Start the command. It shares the console, so it gets Ctrl-C itself and decides."""
             on_signals(asyncio.get_running_loop(), STOP_SIGNALS, lambda: None)
+            return self.spawn(command, environ)
+
+        def spawn(
+            self,
+            command: Sequence[str],
+            environ: Mapping[str, str],
+            *,
+            cwd: str | None = None,
+            stdio: int | None = None,
+        ) -> subprocess.Popen[bytes]:
+            """Start the command, and leave signals to the caller. ``stdio`` is its input and output."""
             # It must start no child before it is in the job.
-            process = subprocess.Popen(command, env=environ, creationflags=CREATE_SUSPENDED)
+            process = subprocess.Popen(
+                command,
+                env=environ,
+                cwd=cwd,
+                stdin=stdio,
+                stdout=stdio,
+                creationflags=CREATE_SUSPENDED,
+            )
             try:
                 self._job.add(process.pid)
                 set_suspended(process.pid, suspended=False)
@@ -39,6 +57,13 @@ if sys.platform == "win32":
                 process.wait()
                 raise
             return process
+
+        def signal_command(self, signum: int) -> None:
+            """Do nothing, because the console has sent its signal to the command too."""
+
+        def is_running(self) -> bool:
+            """Return False, because `terminate` leaves no process to wait for."""
+            return False
 
         def terminate(self) -> None:
             """Kill the processes, because Windows cannot ask them to exit."""
@@ -52,15 +77,9 @@ if sys.platform == "win32":
 
 else:
     from mosaik._system import watchdog
+    from mosaik._system.signals import HANGUP_SIGNALS, OTHER_SIGNALS
 
-    _FORWARDED: Final = (
-        *STOP_SIGNALS,
-        signal.SIGHUP,
-        signal.SIGQUIT,
-        signal.SIGUSR1,
-        signal.SIGUSR2,
-        signal.SIGWINCH,
-    )
+    _FORWARDED: Final = (*STOP_SIGNALS, *HANGUP_SIGNALS, *OTHER_SIGNALS)
 
     class ProcessTree:
         """One command and its descendants. `close` kills those that remain."""
@@ -83,12 +102,26 @@ else:
                     loop.add_signal_handler(signum, self._forward, signum)
             # Ctrl-Z would suspend this process, but not the command.
             loop.add_signal_handler(signal.SIGTSTP, lambda: None)
+            return self.spawn(command, environ)
+
+        def spawn(
+            self,
+            command: Sequence[str],
+            environ: Mapping[str, str],
+            *,
+            cwd: str | None = None,
+            stdio: int | None = None,
+        ) -> subprocess.Popen[bytes]:
+            """Start the command, and leave signals to the caller. ``stdio`` is its input and output."""
             assert self._watchdog.stdin is not None
             pipe = self._watchdog.stdin.fileno()
             # The command registers itself, because this process may be killed right after the fork.
             process = subprocess.Popen(
                 command,
                 env=environ,
+                cwd=cwd,
+                stdin=stdio,
+                stdout=stdio,
                 start_new_session=True,
                 preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid()),  # noqa: PLW1509 - takes no lock
             )
@@ -99,6 +132,18 @@ else:
             if self._session is not None:
                 with suppress(ProcessLookupError, PermissionError):
                     os.killpg(self._session, signum)
+
+        def signal_command(self, signum: int) -> None:
+            """Signal the command alone, as an init system does. SIGINT goes to its group, like Ctrl-C."""
+            assert self._session is not None
+            send = os.killpg if signum == signal.SIGINT else os.kill
+            with suppress(ProcessLookupError, PermissionError):
+                send(self._session, signum)
+
+        def is_running(self) -> bool:
+            """Return True if a process remains after `terminate`."""
+            assert self._session is not None
+            return bool(watchdog.groups_of(self._session))
 
         def terminate(self) -> None:
             assert self._session is not None

@@ -25,9 +25,17 @@ if TYPE_CHECKING:
 if sys.platform == "win32":
     _TERMINATE: Final = signal.SIGBREAK
     HANGUP_SIGNALS: Final[tuple[int, ...]] = ()
+    OTHER_SIGNALS: Final[tuple[int, ...]] = ()
 else:
     _TERMINATE: Final = signal.SIGTERM
     HANGUP_SIGNALS: Final[tuple[int, ...]] = (signal.SIGHUP,)
+    #: What else a parent forwards to a command.
+    OTHER_SIGNALS: Final[tuple[int, ...]] = (
+        signal.SIGQUIT,
+        signal.SIGUSR1,
+        signal.SIGUSR2,
+        signal.SIGWINCH,
+    )
 STOP_SIGNALS: Final = (signal.SIGINT, _TERMINATE)
 
 
@@ -48,8 +56,9 @@ def on_signals(
 
 
 def ignore_signals(signums: Iterable[int]) -> None:
+    """Do nothing at these signals. Unlike `SIG_IGN`, that is not passed on to other programs."""
     for signum in signums:
-        signal.signal(signum, signal.SIG_IGN)
+        signal.signal(signum, lambda *_: None)
 
 
 def reset_signals_after_fork() -> None:

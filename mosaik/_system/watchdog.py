@@ -15,14 +15,19 @@ assert sys.platform != "win32"
 def signal_session(session: int, signum: int) -> None:
     """Send a signal to every process group of a session."""
     _signal_group(session, signum)
+    for group in groups_of(session) - {session}:
+        _signal_group(group, signum)
+
+
+def groups_of(session: int) -> set[int]:
+    """Return the process groups of a session."""
     groups: set[int] = set()
     with suppress(OSError):
         for name in filter(str.isdecimal, _list_processes()):
             with suppress(OSError):
                 if os.getsid(int(name)) == session:
                     groups.add(os.getpgid(int(name)))
-    for group in groups - {session}:
-        _signal_group(group, signum)
+    return groups
 
 
 def _list_processes() -> list[str]:
@@ -40,5 +45,9 @@ def _signal_group(group: int, signum: int) -> None:
         os.killpg(group, signum)
 
 
-if __name__ == "__main__" and (received := sys.stdin.read()):
-    signal_session(int(received), signal.SIGKILL)
+if __name__ == "__main__":
+    # An init system may send these to every process of a service.
+    for ignored in ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2"):
+        signal.signal(signal.Signals[ignored], signal.SIG_IGN)
+    if received := sys.stdin.read():
+        signal_session(int(received), signal.SIGKILL)

@@ -24,7 +24,9 @@ log = logging.getLogger("mosaik.network")
 
 #: Seconds between two attempts.
 _POLL_INTERVAL: Final = 0.1
-_USE_A_CLIENT: Final = "run the node as `mosaik node`, and use a Client"
+_USE_A_CLIENT: Final = (
+    "run the server as `mosaik node -- COMMAND`, and use a Client or mosaik.web.Member"
+)
 _IN_THIS_PROCESS: Final = (
     "A reloader, a second import or a notebook may have started the node twice"
 )

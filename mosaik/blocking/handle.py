@@ -70,8 +70,8 @@ class Handle(Generic[A_co]):
                     f"this {type(self).__name__} was opened or closed before a fork, and belongs to "
                     "the parent process. That happens at import under gunicorn's --preload, and under "
                     "uWSGI without lazy-apps. Create it after the fork, for example at the first request. "
-                    "Several workers cannot share a node: run it as `mosaik node`, and use a Client, "
-                    "which works on both sides of a fork"
+                    "Several workers cannot share a node: run the server as `mosaik node -- COMMAND`, "
+                    "and use a Client, which works on both sides of a fork"
                 )
             # If two threads get here, both use the first object. The other has no resources yet.
             self._wrapped.setdefault(current(), self._recreate())

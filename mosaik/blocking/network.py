@@ -89,8 +89,8 @@ class Network(Closing[aio.Network]):
         """
         if has_gevent():  # The threads of the stores would be greenlets, which never run.
             raise ConfigError(
-                "a node cannot run in a process that gevent has patched. Run it as "
-                "`mosaik node`, and use a Client here"
+                "a node cannot run in a process that gevent has patched. Run the server as "
+                "`mosaik node -- COMMAND`, and use a Client here"
             )
         network = unwrap(self)
         current().at_exit[id(network)] = network.close

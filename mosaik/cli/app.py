@@ -75,14 +75,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     The commands for a running cluster have more statuses; see `mosaik.cli.cluster.connection.Exit`.
     """
+    with interrupted_by_sigterm():
+        return run_command(cli, arguments)
+
+
+def run_command(command: click.Command, arguments: Sequence[str] | None) -> int:
+    """Run a command, print its error if it has one, and return the exit status."""
     use_utf8_output()
     try:
         allow_local_stores(sys.argv[1:] if arguments is None else arguments)
-        with interrupted_by_sigterm():
-            # On Windows, Click would expand a key or a value such as "*" to file names.
-            status = cli.main(
-                arguments, prog_name="mosaik", standalone_mode=False, windows_expand_args=False
-            )
+        # On Windows, Click would expand a key or a value such as "*" to file names.
+        status = command.main(
+            arguments, prog_name="mosaik", standalone_mode=False, windows_expand_args=False
+        )
     except click.ClickException as error:
         error.show()
         return error.exit_code

@@ -1,6 +1,7 @@
 """Loads a node's configuration, and the group key and state machine that it names."""
 
 import os
+from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,19 +11,36 @@ from mosaik.errors import ConfigError
 from mosaik.groups import ConsensusConfig, GroupKey
 from mosaik.groups.config import GroupConfig
 from mosaik.machines import StateMachine
-from mosaik.state_machine.protocol.factory import create_machine
+from mosaik.state_machine.protocol.factory import call_named, create_machine
 
 #: Read if neither ``--config`` nor the environment names a file.
 DEFAULT_FILE: Final = "mosaik.toml"
 
 
+def find_config(path: str | None) -> str | None:
+    """Return the configuration file to read, given the value of ``--config``."""
+    if path is None and PATH_VARIABLE not in os.environ and Path(DEFAULT_FILE).is_file():
+        return DEFAULT_FILE
+    return path or os.environ.get(PATH_VARIABLE)
+
+
 def load_config(path: str | None, arguments: dict[str, Any]) -> Config:
     """Load the configuration from a file, the environment and command-line arguments."""
-    if path is None and PATH_VARIABLE not in os.environ and Path(DEFAULT_FILE).is_file():
-        path = DEFAULT_FILE
-    config = Config.load(path, arguments=arguments)
+    config = Config.load(find_config(path), arguments=arguments)
     allow_local_stores([config.storage.url or ""])
     return config
+
+
+def run_setup(config: Config) -> None:
+    """Call the application's ``[group] setup``, if it has one."""
+    if (name := config.group.setup) is None:
+        return
+    search_working_directory()
+    if isinstance(result := call_named(name, "run the setup"), Coroutine):
+        result.close()
+        raise ConfigError(
+            f"the setup {name!r} runs before the event loop; declare it without async"
+        )
 
 
 def load_key(config: Config) -> GroupKey:

@@ -11,7 +11,7 @@ _CLASS_URL: Final = re.compile(r"\bpython:.*[?&]class=")
 
 def search_working_directory() -> None:
     """Look for modules in the working directory first, as ``python -m`` does."""
-    if (directory := os.getcwd()) not in sys.path:
+    if (directory := os.getcwd()) not in map(os.path.realpath, sys.path):
         sys.path.insert(0, directory)
 
 

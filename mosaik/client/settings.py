@@ -64,7 +64,7 @@ def read_settings(config: Config) -> Settings:
         key=read_key_or_credential(group.key_file, shared),
         timeout=config.clients.timeout,
         identity=read_key_file(Path(path), allow_group_access=shared) if path else None,
-        tickets=lambda: _read_ticket(group.ticket_file),
+        tickets=lambda: _read_ticket(config.clients.ticket_file or group.ticket_file),
         validators=_configured_validators(config),
     )
 

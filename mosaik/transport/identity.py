@@ -6,6 +6,7 @@ directory, readable only by its owner, next to a `FileLock` that excludes a seco
 
 from __future__ import annotations
 
+import logging
 import os
 import secrets
 import warnings
@@ -22,6 +23,8 @@ from mosaik._util.secret_file import read_secret_file
 from mosaik.errors import ConfigError
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.peer import SecretKey
+
+_log: Final = logging.getLogger("mosaik.network")
 
 KEY_NAME: Final = "key"
 LOCK_NAME: Final = "lock"
@@ -83,6 +86,7 @@ class Identity:
         directory = Path(path).absolute()
         try:
             directory.parent.mkdir(parents=True, exist_ok=True)
+            is_new = not directory.exists()
             make_private_directory(directory)
         except OSError as error:
             if isinstance(error, FileExistsError) and (link := Path(error.filename)).is_symlink():
@@ -95,6 +99,8 @@ class Identity:
                 f"the data directory {directory} cannot be created: {error.strerror}; "
                 "choose another data_dir or change the permissions"
             ) from error
+        if is_new:
+            _log.info("created the data directory %s, so this is a new node", directory.resolve())
         lock = DirectoryLock(directory / LOCK_NAME)
         key_file = directory / KEY_NAME if secret is None else None
         try:

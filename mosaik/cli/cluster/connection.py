@@ -11,6 +11,7 @@ from functools import wraps
 from typing import Any, Final
 
 import click
+from msgspec.structs import replace
 
 from mosaik.cli.config import load_config, load_machine
 from mosaik.cli.options import GROUP_ACCESS_HELP, GROUP_HELP, config_option
@@ -93,7 +94,7 @@ _SETTINGS: Final = {
     "network": "network.name",
     "key_file": "group.key_file",
     "identity_file": "clients.identity_file",
-    "ticket_file": "group.ticket_file",
+    "ticket_file": "clients.ticket_file",
     "allow_group_access": "network.allow_group_access",
     "timeout": "clients.timeout",
 }
@@ -174,12 +175,14 @@ def with_node(body: _Body) -> Callable[..., int]:
         path = config.group.key_file
         shared = config.network.allow_group_access
         key = GroupKey.from_file(path, allow_group_access=shared) if path else None
+        ticket_file = config.clients.ticket_file or config.group.ticket_file
+        group = replace(config.group, ticket_file=ticket_file)
         async with Network(
             config.network.name,
             identity=config.clients.identity_file,
             allow_group_access=shared,
             discovery=DiscoveryConfig(dial_timeout=config.clients.timeout),
-            config=Config(group=config.group),  # The directory and ports are the file's own node's.
+            config=Config(group=group),  # The directory and ports are the file's own node's.
         ) as node:
             for number, address in enumerate(addresses, 1):
                 with suppress(DialError) if number < len(addresses) else nullcontext():

@@ -40,18 +40,36 @@ from mosaik.cli.options import GROUP_ACCESS_HELP, config_option
     type=click.Choice(["debug", "info", "warning", "error"]),
     help="Lowest level to log.  [default: info]",
 )
+@click.option(
+    "--reload", is_flag=True, help="With COMMAND: deploy each edit of the machine's code."
+)
 @click.option("--events", is_flag=True, help="Print events to standard output as JSON lines.")
 @click.option("--control", is_flag=True, hidden=True, help="Serve requests on standard input.")
 @click.option("--parent", type=int, hidden=True, help="Exit when the process with this id exits.")
-def node(config_file: str | None, parent: int | None, **options: Any) -> None:
+@click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
+def node(
+    config_file: str | None, parent: int | None, command: tuple[str, ...], **options: Any
+) -> int:
     """Run a node of the configured groups until SIGTERM or SIGINT.
 
     The options override the configuration file. SIGHUP reloads the group key, the
     ticket and the issuer's keys.
 
+    With a COMMAND, such as `mosaik node -- gunicorn app:app`, run it beside the node, forward signals to
+    it, and exit with its status. Its clients need no configuration. SIGHUP then also checks and deploys
+    the machine's new code, before the command gets the signal.
+
     If a state machine's exception ends its group, the node keeps serving its status and its other
     groups, and exits with status 1 on the signal.
     """
+    if options["reload"] and not command:
+        raise click.UsageError(
+            "--reload needs a command, as in `mosaik node --reload -- flask run`"
+        )
+    if command and (options["events"] or options["control"]):
+        raise click.UsageError(
+            "the command has the standard streams; use --log-format json, not --events"
+        )
     # Starting leaves little garbage, and searching for it takes a tenth of the time.
     gc.disable()  # `run_node` enables it when the groups are joined.
     click.get_current_context().call_on_close(gc.enable)
@@ -76,5 +94,11 @@ def node(config_file: str | None, parent: int | None, **options: Any) -> None:
         "logging.format": options["log_format"],
         "logging.level": options["log_level"],
     }
+    if command:
+        from mosaik.cli.node.host.supervisor import run_host
+
+        gc.enable()
+        return run_host(command, config_file, arguments, reloads=options["reload"])
     load = partial(load_config, config_file, arguments)
     run_node(load, events=options["events"], control=options["control"])
+    return 0

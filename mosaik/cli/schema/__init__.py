@@ -99,11 +99,16 @@ def _input_errors() -> Generator[None]:
 async def _fetch_changes(
     operator: Operator, kind: MachineKind, changes: list[SchemaChange]
 ) -> None:
+    changes += await fetch_changes(operator, kind)
+
+
+async def fetch_changes(operator: Operator, kind: MachineKind) -> list[SchemaChange]:
+    """Return the changes of a machine from what the operator's group has recorded."""
     recorded = await fetch_schema(operator, ())
     # Looking for timers and tasks reads all of them, so ask for that only if it matters.
     if removed := removed_commands(kind, recorded.record):
         recorded = await fetch_schema(operator, removed)
-    changes += compare_with_group(kind, recorded)
+    return compare_with_group(kind, recorded)
 
 
 def _format_change(change: SchemaChange) -> str:

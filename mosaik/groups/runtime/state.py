@@ -83,6 +83,8 @@ class GroupState:
         self.draining: Watch[bool] = Watch(value=False)
         self.fenced: Watch[int] = Watch(0)
         self.configuration: Watch[Configuration] = Watch(Configuration())
+        #: Whether `mosaik node` has found that the files on disk differ from the code that runs.
+        self.has_outdated_code = False
         #: The other members whose logs are on the same database server.
         self.server_peers: tuple[bytes, ...] = ()
         self.commit_history = CommitHistory()

@@ -31,8 +31,8 @@ _MAX_COUNTED: Final = 100
 #: Seconds that a due task may wait before that is a problem.
 _OVERDUE: Final = 600
 
-#: The part of `CATALOG` that is about timers and tasks. None is a reason to put off a restart, which may
-#: deploy the fix.
+#: The part of `CATALOG` that is about timers, tasks and code. None is a reason to put off a restart, which
+#: may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
     "timer_failed": (
         "warning",
@@ -73,6 +73,11 @@ BACKGROUND_PROBLEMS: Final = {
         "warning",
         "The tasks take {size:,} bytes. From {limit:,}, a command that enqueues one fails.",
         "See why they pile up with `mosaik task list`, and release, retry or cancel them.",
+    ),
+    "code_changed": (
+        "warning",
+        "The files on disk differ from the code that {member} runs.",
+        "Send its `mosaik node` SIGHUP to deploy them. If that was refused, its log says why.",
     ),
 }
 
@@ -195,14 +200,14 @@ CATALOG: Final = {
         "warning",
         "Other work keeps this node's event loop busy, so it runs about {ms:.0f} ms late and delays writes.",
         "Split long computations with `await asyncio.sleep(0)` or move them to another process. Or run "
-        "`mosaik node` and connect with a `Client`. If this is `mosaik node`, it is overloaded.",
+        "the application as `mosaik node -- COMMAND`. If this is `mosaik node`, it is overloaded.",
     ),
     "threads_delayed": (
         "warning",
         "Other threads hold the interpreter lock, so this node's event loop and its writer wait about "
         "{ms:.0f} ms for it in each step of a write.",
         "Move the computation to another process, or call `sys.setswitchinterval(0.0002)`. Or run "
-        "`mosaik node` and connect with a `Client`.",
+        "the application as `mosaik node -- COMMAND`.",
     ),
     "snapshot_failed": (
         "warning",
@@ -361,6 +366,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_stalled", seconds=STALL_TIMEOUT)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
+    if running.state.has_outdated_code:
+        yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)
     if delay := running.port.sharer.delay:
         code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
@@ -492,11 +499,14 @@ def _member_problems(
     name = f"{label} at {member.addresses[0]}" if member.addresses else label
     if peer in report.diverged:
         yield problem("diverged", peer, member=name, index=report.diverged[peer])
+    reported = _reported_codes(running, bytes.fromhex(peer))
+    if member.bonded and "code_changed" in reported:
+        yield problem("code_changed", peer, member=name)
     if not member.bonded:
         found = problem("member_unreachable", peer, role=member.role, member=name, short=brief)
         # Without a quorum, no member can be removed.
         yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
-    elif codes := _reported_codes(running, bytes.fromhex(peer)):
+    elif codes := [code for code in reported if code != "code_changed"]:
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
     elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():

@@ -15,15 +15,20 @@ def create_machine(name: str | None) -> StateMachine[Any, Any, Any]:
     """Call the factory at ``package.module:name``. The default is `KeyValue`."""
     if name is None:
         name = _DEFAULT
-    module, _, attribute = name.partition(":")
-    try:
-        machine: object = getattr(import_module(module), attribute)()
-    except Exception as error:
-        problem = _describe(error, module, attribute)
-        raise ConfigError(f"cannot create the state machine {name!r}: {problem}") from error
+    machine = call_named(name, "create the state machine")
     if not _is_machine(machine):
         raise ConfigError(f"{name!r} returned a {type(machine).__name__}, not a StateMachine")
     return machine
+
+
+def call_named(name: str, purpose: str) -> object:
+    """Import and call ``package.module:name``. If that fails, `ConfigError` says "cannot ``purpose``"."""
+    module, _, attribute = name.partition(":")
+    try:
+        return getattr(import_module(module), attribute)()
+    except Exception as error:
+        problem = _describe(error, module, attribute)
+        raise ConfigError(f"cannot {purpose} {name!r}: {problem}") from error
 
 
 def _describe(error: Exception, module: str, attribute: str) -> str:

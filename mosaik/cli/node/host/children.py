@@ -1,0 +1,125 @@
+"""The supervisor's handles for its child processes."""
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from subprocess import PIPE
+from threading import Thread
+from typing import Any, Final
+
+import msgspec
+
+from mosaik._system.process_tree import ProcessTree
+from mosaik.cli.node.host.protocol import Launch, Notice, Request
+
+#: Seconds between two looks at processes that were asked to exit. They need not be children of this one.
+_POLL_INTERVAL: Final = 0.05
+
+
+class Child:
+    """A process with its descendants. They are all killed if the supervisor is.
+
+    Attributes:
+        exited: The exit status, as a shell reports it.
+    """
+
+    def __init__(self, command: Sequence[str], environ: Mapping[str, str], **options: Any) -> None:
+        self.tree: Final = ProcessTree()
+        try:
+            self.process: Final = self.tree.spawn(command, environ, **options)
+        except OSError:
+            self.tree.close()
+            raise
+        self._is_killed = False
+        self._loop: Final = asyncio.get_running_loop()
+        self.exited: Final[asyncio.Future[int]] = self._loop.create_future()
+        Thread(target=self._wait, name="mosaik-child", daemon=True).start()
+
+    def _wait(self) -> None:
+        status = self.process.wait()
+        self._call_on_loop(self.exited.set_result, status if status >= 0 else 128 - status)
+
+    def _call_on_loop(self, callback: Callable[[Any], None], argument: object) -> None:
+        with suppress(RuntimeError):  # The loop is closed, and the supervisor is about to exit.
+            self._loop.call_soon_threadsafe(callback, argument)
+
+    async def terminate(self, timeout: float) -> None:
+        """Ask the process to exit, and then those that it leaves. Kill them after ``timeout`` seconds."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                self.process.terminate()
+                await asyncio.wait([self.exited])
+                self.tree.terminate()
+                while self.tree.is_running():  # noqa: ASYNC110 - no event tells of it
+                    await asyncio.sleep(_POLL_INTERVAL)
+        await self.kill()
+
+    async def kill(self) -> None:
+        """Kill whatever still runs. A second call does nothing."""
+        if not self._is_killed:
+            self._is_killed = True
+            self.tree.kill()
+            self.tree.close()
+        await asyncio.wait([self.exited])
+
+
+class MemberProcess(Child):
+    """A member. ``on_edit`` is called for each `Notice.EDITED`."""
+
+    def __init__(self, launch: Launch, on_edit: Callable[[], None]) -> None:
+        # Without -P, the application's modules could hide those that mosaik imports.
+        command = [sys.executable, "-P", "-m", "mosaik.cli.node.host.member"]
+        super().__init__(command, os.environ, cwd=launch.directory, stdio=PIPE)
+        assert self.process.stdin is not None
+        self._input: Final = self.process.stdin
+        self._on_edit: Final = on_edit
+        self._notices: Final[asyncio.Queue[str | None]] = asyncio.Queue()
+        self.exited.add_done_callback(lambda _: self._on_exit())
+        Thread(target=self._read, name="mosaik-notices", daemon=True).start()
+        self._write(msgspec.json.encode(launch))
+
+    def send(self, request: Request) -> None:
+        self._write(request.encode())
+
+    async def receive(self, *expected: Notice) -> Notice | None:
+        """Return the next of these notices, or None if the member has exited."""
+        while not self.exited.done():
+            if (notice := await self._notices.get()) in expected:
+                return Notice(notice)
+        return None
+
+    async def stop(self) -> None:
+        """Let the member stop in order, and wait for that."""
+        self._close_input()
+        await asyncio.wait([self.exited])
+        await self.kill()
+
+    def _write(self, line: bytes) -> None:
+        if not self._input.closed:
+            with suppress(OSError):  # The member has exited, which `exited` will tell.
+                self._input.write(line + b"\n")
+                self._input.flush()
+
+    def _close_input(self) -> None:
+        with suppress(OSError):
+            self._input.close()
+
+    def _read(self) -> None:
+        assert self.process.stdout is not None
+        with self.process.stdout as lines:
+            for line in lines:
+                if line.startswith(b'{"event"'):  # A `sitecustomize` may have printed something.
+                    self._call_on_loop(self._on_notice, json.loads(line)["event"])
+
+    def _on_notice(self, notice: str) -> None:
+        if notice == Notice.EDITED:
+            self._on_edit()
+        else:
+            self._notices.put_nowait(notice)
+
+    def _on_exit(self) -> None:
+        self._close_input()
+        self._notices.put_nowait(None)

@@ -1,0 +1,91 @@
+"""Tells whether the files of the imported modules still hold the code that runs.
+
+Theory of operation
+-------------------
+Each scan records a digest for the files that are new in `sys.modules`, which covers a task's late imports.
+Later scans read a file again if its metadata has changed. Only the content counts, so a new release
+directory with the same code is no change. The paths lead through ``current``, because `sys.path` does.
+
+A file is first read some time after its import. If it was written since the scan before, the imported
+content is unknown, and the file counts as changed. That may cost a restart, but misses no deploy.
+"""
+
+import hashlib
+import os
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from threading import Lock
+from typing import Final, NamedTuple
+
+_STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
+
+
+class Stamp(NamedTuple):
+    """The metadata that changes when a file is written or replaced. It is zero for a missing file."""
+
+    inode: int = 0
+    size: int = 0
+    written_ns: int = 0
+
+
+class CodeFiles:
+    """The code of this process. Create it before the application is imported."""
+
+    def __init__(self) -> None:
+        self._lock: Final = Lock()
+        self._scanned_ns = time.time_ns()
+        #: By path, the digest of what was imported, or None if that is unknown.
+        self._imported: Final[dict[str, bytes | None]] = {}
+        self._on_disk: Final[dict[str, tuple[Stamp, bytes]]] = {}
+
+    def scan(self) -> dict[str, Stamp]:
+        """Return the files that differ from the code that runs. This call blocks."""
+        with self._lock:
+            previous_ns, self._scanned_ns = self._scanned_ns, time.time_ns()
+            for path in {*_module_files()} - self._imported.keys():
+                digest = self._read(path)[1]
+                is_unknown = previous_ns <= _stamp(path).written_ns <= time.time_ns()
+                self._imported[path] = None if is_unknown else digest
+            changed: dict[str, Stamp] = {}
+            for path, imported in self._imported.items():
+                stamp, digest = self._read(path)
+                if digest != imported:
+                    changed[path] = stamp
+            return changed
+
+    def _read(self, path: str) -> tuple[Stamp, bytes]:
+        stamp = _stamp(path)
+        if path not in self._on_disk or self._on_disk[path][0] != stamp:
+            self._on_disk[path] = (stamp, _digest(path))
+        return self._on_disk[path]
+
+
+def _module_files() -> Iterator[str]:
+    for name, module in sys.modules.copy().items():
+        with suppress(AttributeError):
+            # `getattr` would make a lazy module load itself.
+            path = object.__getattribute__(module, "__file__")
+            has_standard_name = name.partition(".")[0] in sys.stdlib_module_names
+            if isinstance(path, str) and not (
+                has_standard_name and path.startswith(_STANDARD_LIBRARY)
+            ):
+                yield path
+
+
+def _stamp(path: str) -> Stamp:
+    try:
+        status = os.stat(path)
+    except OSError:
+        return Stamp()
+    # A copy may keep its modification time, but not its ctime. On Windows, ctime is the creation.
+    return Stamp(status.st_ino, status.st_size, max(status.st_ctime_ns, status.st_mtime_ns))
+
+
+def _digest(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return hashlib.file_digest(file, "sha256").digest()
+    except OSError:
+        return b""

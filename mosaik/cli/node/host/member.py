@@ -1,0 +1,137 @@
+"""The member's process under ``mosaik node -- COMMAND``: a node that obeys a pipe instead of signals."""
+
+import asyncio
+import gc
+import logging
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import click
+import msgspec
+
+from mosaik._system.signals import HANGUP_SIGNALS, OTHER_SIGNALS, STOP_SIGNALS, ignore_signals
+
+if __name__ == "__main__":  # The other imports take a while.
+    ignore_signals([*STOP_SIGNALS, *HANGUP_SIGNALS, *OTHER_SIGNALS])
+    gc.disable()  # `run_node` enables it when the groups are joined.
+
+from mosaik._system.stdin import open_stdin
+from mosaik._util.loops import run_in_thread, run_together
+from mosaik.cli.app import run_command
+from mosaik.cli.config import load_config
+from mosaik.cli.node.controls import Controls
+from mosaik.cli.node.host.code_files import CodeFiles, Stamp
+from mosaik.cli.node.host.protocol import Launch, Notice, Request
+from mosaik.cli.node.run import run_node
+from mosaik.cli.node.stdio import EventWriter
+from mosaik.client.parent_node import client_arguments
+from mosaik.config import Config
+from mosaik.errors import ConfigError, GroupTerminated
+from mosaik.groups import Group
+
+_logger: Final = logging.getLogger("mosaik.node")
+
+#: Seconds between two scans of the code's files, for the status and for ``--reload``.
+_SCAN_INTERVAL: Final = 5.0
+_RELOAD_INTERVAL: Final = 0.5
+#: The maximum length of a line from the supervisor, in bytes.
+_MAX_LINE: Final = 1 << 20
+
+
+class _Supervised(Controls):
+    """Carries out the supervisor's requests."""
+
+    def __init__(self, launch: Launch) -> None:
+        super().__init__()
+        self.is_shutdown = False
+        self.load: Final = partial(load_config, launch.config_file, launch.arguments)
+        self._launch: Final = launch
+        self._notify: Final = EventWriter().report
+        self._files: Final = CodeFiles()
+        self._code_names: Final = _code_names(self.load())
+        self._may_start: Final = asyncio.Event()
+        self._reading: asyncio.Task[None]
+
+    def listen(self) -> None:
+        self._reading = asyncio.create_task(self._read_requests())
+        self._reading.add_done_callback(lambda _: self.stop.set())
+
+    async def _read_requests(self) -> None:
+        async with open_stdin(_MAX_LINE) as lines:
+            async for line in lines:
+                match Request(line.decode().strip()):
+                    case Request.START:
+                        self._may_start.set()
+                    case Request.RELOAD:
+                        self.renew.set()
+                        self._notify(await run_in_thread(self._compare_code))
+                    case Request.SHUT_DOWN:
+                        self.is_shutdown = True
+                        return
+
+    def _compare_code(self) -> Notice:
+        if changed := self._files.scan():
+            _logger.info("the machine's code has changed, for example in %s", min(changed))
+            return Notice.CHANGED
+        with suppress(ConfigError, OSError):  # The successor will report it.
+            if _code_names(self.load()) == self._code_names:
+                os.chdir(self._launch.directory)  # The previous release may be deleted.
+                return Notice.UNCHANGED
+        return Notice.CHANGED
+
+    async def before_start(self) -> None:
+        await run_in_thread(self._files.scan)
+        if self._launch.is_successor:
+            from mosaik.cli.node.host.check import check_successor  # Slow to import.
+
+            arguments = client_arguments(self._launch.arguments)
+            await check_successor(load_config(self._launch.config_file, arguments))
+            self._notify(Notice.ACCEPTED)
+            await self._may_start.wait()
+
+    async def accompany(self, groups: Sequence[Group[Any, Any, Any]]) -> None:
+        await run_together(
+            [self._report_online(groups), self._watch_files(groups)], until=asyncio.FIRST_EXCEPTION
+        )
+
+    async def _report_online(self, groups: Sequence[Group[Any, Any, Any]]) -> None:
+        with suppress(GroupTerminated):  # The node reports it.
+            for group in groups:
+                await group.when().online()
+            self._notify(Notice.ONLINE)
+
+    async def _watch_files(self, groups: Sequence[Group[Any, Any, Any]]) -> None:
+        previous: dict[str, Stamp] = {}
+        while True:
+            await asyncio.sleep(_RELOAD_INTERVAL if self._launch.reloads else _SCAN_INTERVAL)
+            changed = await run_in_thread(self._files.scan)
+            for group in groups:
+                group._running.state.has_outdated_code = bool(changed)  # pyright: ignore[reportPrivateUsage]
+            if self._launch.reloads and changed and changed != previous:
+                self._notify(Notice.EDITED)
+            previous = changed
+
+
+def _code_names(config: Config) -> list[str | None]:
+    return [
+        config.group.setup,
+        *(config.for_group(name).group.machine for name in config.group_names),
+    ]
+
+
+@click.command()
+def _member() -> None:
+    # A buffer would take the requests that follow.
+    with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as pipe:
+        launch = msgspec.json.decode(pipe.readline(_MAX_LINE), type=Launch)
+    sys.path.insert(0, launch.directory)
+    controls = _Supervised(launch)
+    run_node(controls.load, events=False, control=False, controls=controls)
+
+
+if __name__ == "__main__":
+    sys.exit(run_command(_member, []))

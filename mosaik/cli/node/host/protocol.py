@@ -1,0 +1,56 @@
+"""What the supervisor and a member say to each other.
+
+The member's standard input carries a `Launch` as one line of JSON, and then one `Request` per line. Its
+end stops the member, which stays in its groups. Standard output carries each `Notice` as an event of
+`mosaik.cli.node.stdio`.
+
+A deploy may start a member of a later release of mosaik, so change none of these names.
+"""
+
+from enum import StrEnum
+from typing import Any
+
+import msgspec
+
+
+class Launch(msgspec.Struct, frozen=True, kw_only=True):
+    """How to run a member. It goes through the pipe, because a storage URL may hold a password.
+
+    Attributes:
+        directory: The working directory. Its links are not resolved, so that ``current`` can move.
+        config_file: The configuration file, likewise.
+        arguments: The settings that override the file.
+        reloads: Whether each edit is deployed.
+        is_successor: Whether another member still runs. This one then checks its code, and waits.
+    """
+
+    directory: str
+    config_file: str | None
+    arguments: dict[str, Any]
+    reloads: bool
+    is_successor: bool = False
+
+
+class Request(StrEnum):
+    """From the supervisor."""
+
+    #: To a successor: the data directory is free.
+    START = "start"
+    #: Reload the keys and tickets, and answer with `Notice.CHANGED` or `Notice.UNCHANGED`.
+    RELOAD = "reload"
+    #: Stop as a node does at SIGTERM, which includes ``leave_on_shutdown``.
+    SHUT_DOWN = "shut_down"
+
+
+class Notice(StrEnum):
+    """From a member."""
+
+    #: From a successor: the groups would accept its code. Otherwise it says why not, and exits.
+    ACCEPTED = "accepted"
+    #: It has caught up in all its groups.
+    ONLINE = "online"
+    #: Whether the code on disk differs from the code that runs.
+    CHANGED = "changed"
+    UNCHANGED = "unchanged"
+    #: With ``--reload``: a file was saved, and the code differs.
+    EDITED = "edited"

@@ -1,0 +1,250 @@
+"""The parent of a member and of the application's command.
+
+Theory of operation
+-------------------
+The supervisor imports none of the application's code, and holds no data. So it outlives every deploy,
+passes no descriptor of the member to the command, and can reap orphans without taking the exit status of a
+process that a task has started.
+
+Only the supervisor acts on signals. Each child has a session of its own, out of a terminal's reach, and the
+member ignores what an init system sends to all processes. A stop signal is merely forwarded. The command's
+exit then stops the member, which has therefore served its last request. The member's exit stops the
+command. If the supervisor is killed, each child's `ProcessTree` ends that child.
+
+A deploy has four steps, and only one deploy runs at a time:
+
+1. The member reloads its keys, and says whether its code differs from the files. If not, step 4 follows.
+2. A successor starts beside it, imports the new code, and compares it with what the group has recorded.
+   If it exits, the deploy ends, and nothing has changed.
+3. The member stops, and the successor opens the data directory. So the code that was checked is the code
+   that runs, and the time for its imports is no downtime.
+4. The command gets SIGHUP, unless an edit has caused the deploy. A development server notices edits
+   itself, and would die of the signal.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from mosaik._system.orphans import adopt_orphans, reap_orphans
+from mosaik._system.ports import free_ports
+from mosaik._system.signals import HANGUP_SIGNALS, OTHER_SIGNALS, STOP_SIGNALS, on_signals
+from mosaik._util.loops import run_together
+from mosaik.cli.cluster.connection import Exit
+from mosaik.cli.config import find_config, load_config
+from mosaik.cli.node.host.children import Child, MemberProcess
+from mosaik.cli.node.host.protocol import Launch, Notice, Request
+from mosaik.cli.node.run import configure_logging
+from mosaik.client.parent_node import describe_node
+from mosaik.config import Config
+from mosaik.errors import ConfigError
+from mosaik.transport.address import HostPort
+
+_logger: Final = logging.getLogger("mosaik.node")
+
+#: Seconds in which a successor must import and check its code.
+_CHECK_TIMEOUT: Final = 120.0
+#: Seconds for which the command's SIGHUP waits for the successor to catch up.
+_ONLINE_TIMEOUT: Final = 60.0
+#: Seconds between SIGTERM and SIGKILL, if the supervisor itself ends the command's processes.
+_STOP_TIMEOUT: Final = 30.0
+#: Seconds between two searches for orphans that have exited.
+_REAP_INTERVAL: Final = 0.5
+
+
+def run_host(
+    command: Sequence[str], config_file: str | None, arguments: dict[str, Any], *, reloads: bool
+) -> int:
+    """Run a member and a command until one of them ends, and return the exit status."""
+    directory = _working_directory()
+    if config_file := find_config(config_file):
+        config_file = os.path.join(directory, config_file)
+    config = load_config(config_file, arguments)
+    if config.group.issuer_keys and not (
+        config.clients.identity_file and config.clients.ticket_file
+    ):
+        raise ConfigError(
+            "the group requires tickets, so the command needs one of its own; set [clients] "
+            "identity_file, and [clients] ticket_file to a ticket for that key"
+        )
+    configure_logging(config.logging)
+    arguments = arguments | _fixed_settings(config)
+    if key_file := arguments.get("group.key_file"):  # The command may change its directory.
+        arguments["group.key_file"] = os.path.join(directory, key_file)
+    launch = Launch(
+        directory=directory, config_file=config_file, arguments=arguments, reloads=reloads
+    )
+    environ = os.environ | describe_node(config_file, arguments)
+    return asyncio.run(_Supervisor(launch).run(command, environ))
+
+
+def _working_directory() -> str:
+    """Return the working directory as ``pwd -L`` does: with the links by which it was entered."""
+    logical = os.environ.get("PWD", "")
+    with suppress(OSError):
+        if os.path.isabs(logical) and os.path.samefile(logical, os.curdir):
+            return logical
+    return os.getcwd()
+
+
+def _fixed_settings(config: Config) -> dict[str, str | None]:
+    """Return the settings that no deploy changes: where the data is, and where the command connects."""
+    host, port = HostPort.parse(config.network.listen or "127.0.0.1:0")
+    data_dir = config.network.data_dir
+    return {
+        "network.listen": str(HostPort(host, port or free_ports(1)[0])),
+        "network.data_dir": data_dir and _resolve_links(data_dir),
+        "storage.url": config.storage.url,
+    }
+
+
+def _resolve_links(path: str) -> str:
+    """Resolve the links that lead somewhere. The node refuses any other as a volume that is missing."""
+    parent, name = os.path.split(path)
+    if os.path.exists(path) or parent == path:
+        return os.path.realpath(path)
+    return os.path.join(_resolve_links(parent), name)
+
+
+class _Supervisor:
+    def __init__(self, launch: Launch) -> None:
+        self._launch: Final = launch
+        self._command: Child
+        self._member: MemberProcess
+        #: The children that may still run, including a successor.
+        self._children: list[Child] = []
+        self._member_ended: Final = asyncio.Event()
+        self._deploy_requested: Final = asyncio.Event()
+        #: The signal that the command gets after the next deploy.
+        self._hangup: int | None = None
+        self._is_stopping = False
+
+    async def run(self, command: Sequence[str], environ: Mapping[str, str]) -> int:
+        adopt_orphans()
+        try:
+            self._command = Child(command, environ)
+        except OSError as error:
+            _logger.critical("cannot run %s: %s", command[0], error.strerror)
+            return Exit.NO_SUCH_PROGRAM if isinstance(error, FileNotFoundError) else Exit.CANNOT_RUN
+        self._children.append(self._command)
+        # Only now, so that the command inherits a signal that is ignored, as under nohup.
+        loop = asyncio.get_running_loop()
+        for signum in (*STOP_SIGNALS, *HANGUP_SIGNALS, *OTHER_SIGNALS):
+            on_signals(loop, [signum], partial(self._on_signal, signum))
+        reaping = asyncio.create_task(self._reap())
+        try:
+            self._promote(self._start_member(self._launch))
+            return await self._supervise()
+        finally:
+            reaping.cancel()
+            for child in self._children:
+                await child.kill()
+
+    async def _supervise(self) -> int:
+        await run_together(
+            [
+                asyncio.wait([self._command.exited]),
+                self._member_ended.wait(),
+                self._deploy_on_request(),
+            ],
+            until=asyncio.FIRST_COMPLETED,
+        )
+        if self._member_ended.is_set():
+            status = self._member.exited.result()
+            _logger.error("the member has ended with status %d, so the command is stopped", status)
+            await self._command.terminate(_STOP_TIMEOUT)
+            return status or Exit.FAILED
+        _logger.info("the command has ended with status %d", self._command.exited.result())
+        await self._command.terminate(_STOP_TIMEOUT)  # A shell may have left the server running.
+        if self._is_stopping:
+            self._member.send(Request.SHUT_DOWN)
+        await self._member.stop()
+        return self._command.exited.result() or self._member.exited.result()
+
+    def _on_signal(self, signum: int) -> None:
+        if signum in HANGUP_SIGNALS:
+            self._hangup = signum
+            self._deploy_requested.set()
+        else:
+            self._is_stopping |= signum in STOP_SIGNALS
+            self._forward(signum)
+
+    def _forward(self, signum: int) -> None:
+        if not self._command.exited.done():
+            self._command.tree.signal_command(signum)
+
+    def _start_member(self, launch: Launch) -> MemberProcess:
+        member = MemberProcess(launch, on_edit=self._deploy_requested.set)
+        self._children.append(member)
+        return member
+
+    def _promote(self, member: MemberProcess) -> None:
+        """Make this the member whose exit stops the command."""
+        self._member = member
+        member.exited.add_done_callback(self._on_member_exit)
+        directory = os.path.realpath(self._launch.directory)
+        _logger.info("the member is process %d, in %s", member.process.pid, directory)
+
+    def _on_member_exit(self, _: object) -> None:
+        self._member_ended.set()
+
+    async def _deploy_on_request(self) -> None:
+        while True:
+            await self._deploy_requested.wait()
+            self._deploy_requested.clear()
+            hangup, self._hangup = self._hangup, None
+            if await self._deploy() and hangup is not None and not self._is_stopping:
+                self._forward(hangup)
+
+    async def _deploy(self) -> bool:
+        """Return True if the member runs the code on disk afterwards."""
+        self._member.send(Request.RELOAD)
+        answer = await self._member.receive(Notice.CHANGED, Notice.UNCHANGED)
+        if answer is None or self._is_stopping:
+            return False
+        if answer is Notice.UNCHANGED:
+            _logger.info("the machine's code is unchanged", extra={"event": "deploy_unchanged"})
+            return True
+        if (successor := await self._start_successor()) is None:
+            _logger.error(
+                "the new code is refused, so the old code serves on",
+                extra={"event": "deploy_refused"},
+            )
+            return False
+        self._member.exited.remove_done_callback(self._on_member_exit)
+        await self._member.stop()
+        self._children.remove(self._member)
+        self._promote(successor)
+        successor.send(Request.START)
+        with suppress(TimeoutError):  # The workers' calls wait, or go to the other members.
+            if not await asyncio.wait_for(successor.receive(Notice.ONLINE), _ONLINE_TIMEOUT):
+                return False
+        _logger.info("the new code is deployed", extra={"event": "deployed"})
+        return True
+
+    async def _start_successor(self) -> MemberProcess | None:
+        """Return a waiting member with the new code, or None after the reason has been logged."""
+        try:
+            successor = self._start_member(replace(self._launch, is_successor=True))
+        except OSError as error:
+            _logger.warning("cannot start a member: %s", error)
+            return None
+        try:
+            if await asyncio.wait_for(successor.receive(Notice.ACCEPTED), _CHECK_TIMEOUT):
+                return successor
+        except TimeoutError:
+            _logger.warning("importing and checking the new code took over %g s", _CHECK_TIMEOUT)
+        await successor.kill()
+        self._children.remove(successor)
+        return None
+
+    async def _reap(self) -> None:
+        while True:
+            reap_orphans({each.process.pid for each in self._children if not each.exited.done()})
+            await asyncio.sleep(_REAP_INTERVAL)

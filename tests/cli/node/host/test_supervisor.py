@@ -1,0 +1,299 @@
+"""`mosaik node -- COMMAND` with real processes. `make test-hosts` runs it with real servers."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from mosaik import GroupKey
+from mosaik.cli import main
+from tests.blocking.support import until
+from tests.platforms import needs_linux, needs_posix
+from tests.process_table import descendants, running
+
+TIMEOUT = 120
+needs_signals = needs_posix("signals")
+
+#: It has no address, and its data directory is in the release.
+CONFIG = """
+[network]
+name = "test"
+data_dir = "data"
+[storage]
+url = "sqlite"
+[clients]
+timeout = 100
+[consensus]
+bootstrap_expect = 1
+bootstrap_delay = 0
+[group]
+key_file = "../group.key"
+machine = "shop:Shop"
+setup = "boot:configure"
+"""
+BOOT = """
+is_done = False
+
+def configure():
+    global is_done
+    is_done = True
+"""
+SHOP = """
+import boot
+from mosaik import Machine, command
+
+WAS_SET_UP = boot.is_done
+
+class Shop(Machine, name="shop"):
+    total: int = 0
+    note: str = ""
+
+    @command
+    def add(self) -> int:
+        assert WAS_SET_UP
+        self.total += 1
+        return self.total
+"""
+NEW_SHOP = SHOP.replace("+= 1", "+= 100")
+#: Prints the value of each line of its input. After SIGTERM, it serves until the input ends.
+APPLICATION = """
+import asyncio, os, signal, subprocess, sys
+from mosaik.blocking import Client
+from mosaik.client.operator import Operator
+from shop import Shop
+
+signals = []
+for name in ("SIGHUP", "SIGTERM", "SIGINT", "SIGUSR1"):
+    signal.signal(signal.Signals[name], lambda *_, name=name: signals.append(name))
+client = Client.from_config(machine=Shop())
+
+def add():
+    return client.execute(Shop.add()).result
+
+async def problems():
+    async with Operator.from_config() as operator:
+        return [each.code for each in (await operator.status()).problems]
+
+for line in sys.stdin:
+    print(eval(line), flush=True)
+sys.exit(7)
+"""
+WEB_APPLICATION = """
+import asyncio, sys
+from mosaik.web import Member
+from shop import Shop
+
+async def main():
+    member = Member(Shop)
+    async with member.lifespan():
+        print(type(member.group).__name__, (await member.group.execute(Shop.add())).result)
+
+asyncio.run(main())
+sys.exit(7)
+"""
+
+
+class Host:
+    """A directory of releases, and the `mosaik node` that runs in one."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.processes: list[subprocess.Popen[str]] = []
+        GroupKey.generate().write_file(root / "group.key")
+        (root / "log").touch()
+        self.directory = self._write("first", SHOP, CONFIG)
+
+    def _write(self, name: str, shop: str, config: str) -> Path:
+        (self.root / name).mkdir()
+        for file, text in {"mosaik.toml": config, "boot.py": BOOT, "shop.py": shop}.items():
+            (self.root / name / file).write_text(text)
+        return self.root / name
+
+    def release(self, name: str, shop: str = SHOP, config: str = CONFIG) -> None:
+        (self.root / "next").symlink_to(self._write(name, shop, config))
+        self.directory = (self.root / "next").replace(self.root / "current")
+
+    def start(
+        self, *options: str, command: Sequence[str] = (sys.executable, "-c", APPLICATION)
+    ) -> None:
+        with (self.root / "log").open("a") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", "mosaik", "node", *options, "--", *command],
+                cwd=self.directory,
+                env=os.environ | {"PWD": str(self.directory)},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                text=True,
+            )
+        self.processes.append(self.process)
+
+    @property
+    def log(self) -> str:
+        return (self.root / "log").read_text()
+
+    @property
+    def member(self) -> int:
+        return int(re.findall(r"the member is process (\d+)", self.log)[-1])
+
+    def ask(self, expression: str) -> str:
+        print(expression, file=self.process.stdin, flush=True)
+        assert self.process.stdout is not None
+        return str(self.process.stdout.readline().strip())
+
+    def deploy(self) -> str:
+        """Send SIGHUP, and return the result that the log tells."""
+        results, start = re.compile("code is (unchanged|refused|deployed)"), len(self.log)
+        self.process.send_signal(signal.SIGHUP)
+        until(lambda: results.search(self.log, start), TIMEOUT)
+        return str(results.findall(self.log, start)[0])
+
+    def wait_for_signal(self, name: str, count: int = 1) -> None:
+        until(lambda: int(self.ask(f"signals.count({name!r})")) >= count, TIMEOUT)
+
+    def finish(self) -> int:
+        self.process.communicate(timeout=TIMEOUT)
+        return self.process.returncode
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Iterator[Host]:
+    host = Host(tmp_path)
+    yield host
+    print(host.log)
+    for process in host.processes:
+        with process:
+            process.kill()
+
+
+def test_web_member_connects_after_setup_and_its_status_is_the_nodes(host: Host) -> None:
+    host.start(command=[sys.executable, "-c", WEB_APPLICATION])
+    assert host.process.communicate(timeout=TIMEOUT)[0] == "Client 1\n"
+    assert host.process.returncode == 7
+    assert f"created the data directory {(host.directory / 'data').resolve()}" in host.log
+    assert host.log.endswith("stopped\n")
+
+
+@needs_signals
+def test_sighup_deploys_only_changed_code_that_the_group_accepts(host: Host) -> None:
+    host.release("one")
+    host.start("--leave-on-shutdown")
+    assert host.ask("add()") == "1"
+    first = host.member
+
+    host.release("same")
+    assert host.deploy() == "unchanged"
+    host.wait_for_signal("SIGHUP")
+
+    host.release("unmarked", NEW_SHOP.replace('note: str = ""', "note: int = 0"))
+    assert host.deploy() == "refused"
+    assert re.search("would refuse the new code: .*note", host.log)
+    assert (host.ask("add()"), host.ask("signals"), host.member) == ("2", "['SIGHUP']", first)
+
+    host.release("new", NEW_SHOP)
+    shutil.rmtree(host.root / "same")
+    assert host.deploy() == "deployed"
+    host.wait_for_signal("SIGHUP", 2)
+    assert host.ask("add()") == "102"
+    assert not running({first})
+    assert host.finish() == 7
+    assert not re.search("leave the group|: left", host.log)
+
+
+@pytest.mark.slow
+@needs_signals
+def test_faulty_releases_are_refused_while_keys_are_reloaded(host: Host) -> None:
+    host.release("one")
+    host.start()
+    assert host.ask("add()") == "1"
+    assert main(["key", "rotate", "begin", str(host.root / "group.key")]) == 0
+    faults = {
+        "SyntaxError": (SHOP + "(", CONFIG),
+        "cannot run the setup": (SHOP, CONFIG.replace(":configure", ":missing")),
+        "is not TOML": (SHOP, CONFIG + "["),
+        "another id": (
+            NEW_SHOP,
+            CONFIG.replace("[consensus]", "[consensus]\nelection_timeout = 7"),
+        ),
+    }
+    for number, (reason, files) in enumerate(faults.items()):
+        host.release(str(number), *files)
+        assert host.deploy() == "refused"
+        assert reason in host.log
+    # A new operator has only the new key.
+    until(lambda: "code_changed" in host.ask("asyncio.run(problems())"), TIMEOUT)
+    host.directory.unlink()
+    assert host.deploy() == "refused"
+    assert (host.ask("add()"), host.ask("signals")) == ("2", "[]")
+
+
+@pytest.mark.slow
+@needs_signals
+def test_reload_deploys_an_edit_without_signalling_the_command(host: Host) -> None:
+    host.start("--reload")
+    assert host.ask("add()") == "1"
+    (host.directory / "shop.py").write_text(NEW_SHOP)
+    until(lambda: "code is deployed" in host.log, TIMEOUT)
+    assert (host.ask("add()"), host.ask("signals")) == ("101", "[]")
+
+
+@needs_signals
+def test_sigterm_to_all_leaves_the_member_serving_and_sigkill_leaves_nothing(host: Host) -> None:
+    host.start()
+    assert host.ask("add()") == "1"
+    for signum in (signal.SIGUSR1, signal.SIGINT):
+        host.process.send_signal(signum)
+        host.wait_for_signal(signum.name)
+    for pid in {host.process.pid, *descendants(host.process.pid)}:
+        os.kill(pid, signal.SIGTERM)
+    host.wait_for_signal("SIGTERM")
+    assert host.ask("add()") == "2"
+    host.ask("subprocess.Popen(['sleep', '200'])")
+    processes = descendants(host.process.pid)
+    host.process.kill()
+    until(lambda: not running(processes), TIMEOUT)
+
+
+@pytest.mark.slow
+@needs_signals
+def test_member_serves_the_server_that_a_terminated_shell_has_left(host: Host) -> None:
+    host.start(command=["sh", "-c", '"$@"; true', "sh", sys.executable, "-c", APPLICATION])
+    assert host.ask("add()") == "1"
+    host.process.terminate()
+    host.wait_for_signal("SIGTERM")
+    assert host.ask("add()") == "2"
+    assert host.finish() == 128 + signal.SIGTERM
+
+
+@needs_signals
+def test_killed_member_stops_the_command_and_fails_the_node(host: Host) -> None:
+    host.start(command=["sleep", "200"])
+    until(lambda: "the member is" in host.log, TIMEOUT)
+    processes = descendants(host.process.pid)
+    os.kill(host.member, signal.SIGKILL)
+    assert host.finish() == 128 + signal.SIGKILL
+    assert not running(processes)
+
+
+@pytest.mark.slow
+@needs_linux("a subreaper")
+def test_orphan_is_adopted_and_reaped(host: Host) -> None:
+    host.start()
+    orphan = int(host.ask("subprocess.getoutput('sleep 200 >/dev/null 2>&1 & echo $!')"))
+    assert orphan in descendants(host.process.pid)
+    os.kill(orphan, signal.SIGKILL)
+    until(lambda: not Path(f"/proc/{orphan}").exists(), TIMEOUT)
+
+
+@pytest.mark.slow
+def test_missing_program_exits_with_127_before_any_data_exists(host: Host) -> None:
+    host.start(command=["no-such-program"])
+    assert host.finish() == 127
+    assert "cannot run no-such-program" in host.log
+    assert not (host.directory / "data").exists()

@@ -1,0 +1,32 @@
+"""What `mosaik node` hands to its command."""
+
+from pathlib import Path
+
+import pytest
+
+from mosaik import GroupKey
+from mosaik.client.parent_node import describe_node, load_client_config
+from mosaik.client.settings import read_settings
+
+CONFIG = """
+network = { name = "test", advertise = ["public:1"], bootstrap = ["other:2"] }
+group = { key_file = "group.key", ticket_file = "member.ticket" }
+clients = { ticket_file = "client.ticket" }
+"""
+
+
+def test_command_gets_the_local_address_and_its_ticket_but_no_password(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "mosaik.toml"
+    path.write_text(CONFIG)
+    (tmp_path / "client.ticket").write_text("for the client")
+    GroupKey.generate().write_file(tmp_path / "group.key")
+    arguments = {"network.listen": "0.0.0.0:3", "storage.url": "postgresql://app:hunter2@db/app"}
+    for name, value in describe_node(str(path), arguments).items():
+        assert "hunter2" not in value
+        monkeypatch.setenv(name, value)
+    settings = read_settings(load_client_config(None))
+    assert settings["bootstrap"] == ("127.0.0.1:3", "other:2")
+    assert [each.data for each in settings["tickets"]()] == [b"for the client"]
+    assert read_settings(load_client_config(path))["bootstrap"] == ("public:1", "other:2")
