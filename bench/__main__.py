@@ -21,7 +21,7 @@ import msgspec
 from bench import busy, encryption, indexes, machines, many_groups, monitoring, snapshots
 from bench.applications import bank
 from bench.applications import compare as applications
-from bench.applications.systems import SYSTEMS
+from bench.applications.systems import SYSTEMS, add_commit
 from bench.applications.tables import tables as application_tables
 from bench.baseline import compare as baseline
 from bench.chart import draw_applications, draw_disk_usage, draw_servers
@@ -93,7 +93,9 @@ def main(arguments: Sequence[str]) -> int:
         metavar="PATH",
         help="a Python with DBOS, for `tasks`",
     )
-    parser.add_argument("--against", help="the commit of `versus-etcd` and `records`")
+    parser.add_argument(
+        "--against", help="the commit of `applications`, `versus-etcd` and `records`"
+    )
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--stores", nargs="*", default=list(STORES))
     parser.add_argument(
@@ -125,8 +127,9 @@ def _has_failed(data: object) -> bool:
 
 
 def _applications(options: argparse.Namespace) -> Report:
+    earlier = [add_commit(options.against)] if options.against else []
     measured = applications.run(
-        options.systems, bank.WORKLOADS, turns=options.runs, seconds=options.seconds
+        [*options.systems, *earlier], bank.WORKLOADS, turns=options.runs, seconds=options.seconds
     )
     results = run_async(measured)
     if options.write and results.rows:

@@ -26,7 +26,9 @@ def draw_applications(path: Path, rows: Sequence[Row], footnote: str) -> None:
     """Write an SVG file with a panel for each workload, and in it a bar for each system's rate."""
     columns = len({row.workload.title for row in rows})
     lines = len(rows) // columns
-    figure: Any = Figure(figsize=(10, 1.5 + 1.2 * lines), layout="constrained")
+    figure: Any = Figure(
+        figsize=(10, 1.7 + 0.24 * len(rows[0].medians) * lines), layout="constrained"
+    )
     figure.get_layout_engine().set(hspace=0.08)
     panels = figure.subplots(lines, columns, sharey=True, squeeze=False)
     for axes, row in zip(panels.flat, rows, strict=True):
@@ -41,7 +43,8 @@ def draw_applications(path: Path, rows: Sequence[Row], footnote: str) -> None:
     caveat = (
         "PySyncObj never syncs to disk. PostgreSQL has two standbys, but no automatic failover."
     )
-    notes = "\n".join(["", *verdicts(rows), caveat, footnote])
+    legend = "mosaik node runs the member beside the application. The other blue bars embed it."
+    notes = "\n".join(["", legend, *verdicts(rows), caveat, footnote])
     figure.supxlabel(notes, x=0.005, ha="left", fontsize=9.5, linespacing=1.4)
     _save(figure, path)
 

@@ -110,9 +110,21 @@ def cpu_seconds_with_children(pids: Iterable[int]) -> float:
     for pid in pids:
         with suppress(FileNotFoundError, ProcessLookupError):  # A child has just ended.
             total += sum(map(int, _status(pid)[11:15])) / os.sysconf("SC_CLK_TCK")
-            children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-            total += cpu_seconds_with_children(map(int, children))
+            total += cpu_seconds_with_children(children_of(pid))
     return total
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the processes that the main thread of a process has started."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+    return []
+
+
+def is_running(pid: int) -> bool:
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return _status(pid)[0] != "Z"
+    return False
 
 
 def _status(pid: int) -> list[str]:

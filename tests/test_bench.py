@@ -145,7 +145,7 @@ async def test_applications_report_lost_row_failed_turn_and_missing_system(
 @needs_linux("/proc")
 @pytest.mark.slow
 @pytest.mark.real_time
-@pytest.mark.parametrize("name", ["mosaik-leases", "postgres", "etcd"])
+@pytest.mark.parametrize("name", ["mosaik-node", "mosaik-leases", "postgres", "etcd"])
 async def test_bank_passes_audit_after_conflicting_transfers_and_busy_reads(name: str) -> None:
     results = await applications.run([name], [WORKLOADS[0], WORKLOADS[-1]], turns=1, seconds=0.2)
     if results.not_run:

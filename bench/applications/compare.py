@@ -28,7 +28,7 @@ from msgspec.structs import asdict, astuple
 from bench.applications.bank import PROCESSES, AuditFailed, Books, Workload, audit
 from bench.applications.systems import SYSTEMS, Deployment, System
 from bench.commits import wrapper_of
-from bench.processes import NotRun, cpu_seconds_with_children
+from bench.processes import NotRun, children_of, cpu_seconds_with_children, is_running
 from bench.report import ROOT
 from mosaik import MosaikError
 from mosaik.testing import Process
@@ -131,18 +131,29 @@ async def _take_turn(
 async def _start_applications(
     stack: AsyncExitStack, directory: Path, system: System, deployment: Deployment
 ) -> list[Process]:
-    command = [*wrapper_of(ROOT), sys.executable, "-m", "bench.applications.application"]
+    command = [sys.executable, "-m", "bench.applications.application"]
     module = f"bench.applications.{system.module}"
     options = json.dumps(deployment.options)
     applications = [
-        Process([*command, module, str(number), options], log=directory / f"{number}.log")
+        Process(
+            [*wrapper_of(ROOT), *deployment.parent(number), *command, module, str(number), options],
+            log=directory / f"{number}.log",
+        )
         for number in range(PROCESSES)
     ]
     for each in applications:
-        stack.push_async_callback(each.kill)
         await each.start()
+        stack.push_async_callback(_kill, each)
     await asyncio.gather(*(each.wait_for_event("ready", timeout=_TIMEOUT) for each in applications))
     return applications
+
+
+async def _kill(application: Process) -> None:
+    """Kill a process, and wait for its children, which may still write to the turn's directory."""
+    children = children_of(application.pid)
+    await application.kill()
+    while any(map(is_running, children)):
+        await asyncio.sleep(0.01)
 
 
 async def _measure(

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.applications.bank import ACCOUNTS, OPENING_BALANCE, PROCESSES, Bank
-from mosaik import ConsensusConfig, Group, GroupKey, Machine, Network, command, query
+from mosaik import Client, ConsensusConfig, Group, GroupKey, Machine, Network, command, query
 
 _ACCOUNTS_PER_COMMAND: Final = 1000
 
@@ -39,8 +39,10 @@ class Ledger(Machine, name="ledger"):
         return [self.funds[account] for account in range(ACCOUNTS)]
 
 
-class _Bank(Bank):
-    def __init__(self, group: Group[Any, Any, Any]) -> None:
+class LedgerBank(Bank):
+    """The bank through a member or a client."""
+
+    def __init__(self, group: Group[Any, Any, Any] | Client[Any, Any, Any]) -> None:
         self._group = group
 
     async def open_accounts(self) -> None:
@@ -75,4 +77,4 @@ async def connect(
         .join()
     )
     await group.when().online()
-    return _Bank(group)
+    return LedgerBank(group)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial
@@ -11,6 +12,7 @@ from typing import Final, NamedTuple
 
 from bench.applications.bank import PROCESSES
 from bench.applications.standbys import start_servers
+from bench.commits import install, wrapper_of
 from bench.groups.on_etcd import Etcd
 from bench.groups.relay import direct_routes
 from bench.processes import NotRun
@@ -19,11 +21,15 @@ from mosaik.testing import free_ports
 
 
 class Deployment(NamedTuple):
-    """The versions or settings in use, the options of ``connect``, and the servers' process ids."""
+    """The versions or settings in use, the options of ``connect``, and the servers' process ids.
+
+    ``parent`` returns the start of the command line for the application process with a number.
+    """
 
     description: str
     options: Mapping[str, object]
     pids: Sequence[int] = ()
+    parent: Callable[[int], Sequence[str]] = lambda _: ()
 
 
 class System(NamedTuple):
@@ -37,7 +43,7 @@ class System(NamedTuple):
     @property
     def is_mosaik(self) -> bool:
         """Whether this is one of mosaik's configurations."""
-        return self.module == "on_mosaik"
+        return self.module.startswith("on_mosaik")
 
 
 def _installed(package: str) -> str:
@@ -47,9 +53,12 @@ def _installed(package: str) -> str:
         raise NotRun(f"{package} is not installed (pip install {package})") from None
 
 
+def _addresses() -> list[str]:
+    return [f"127.0.0.1:{port}" for port in free_ports(PROCESSES)]
+
+
 def _members(directory: Path) -> dict[str, object]:
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(PROCESSES)]
-    return {"directory": str(directory), "addresses": addresses}
+    return {"directory": str(directory), "addresses": _addresses()}
 
 
 async def _mosaik(_: AsyncExitStack, directory: Path, **consensus: float) -> Deployment:
@@ -57,6 +66,40 @@ async def _mosaik(_: AsyncExitStack, directory: Path, **consensus: float) -> Dep
     settings = [f"`{name}={value}`" for name, value in consensus.items()]
     description = ", ".join(["SQLite", "TLS", *settings])
     return Deployment(description, {**_members(directory), **consensus})
+
+
+_NODE_CONFIG: Final = """
+network = {{ name = "bank", bootstrap = {addresses} }}
+storage = {{ url = "sqlite" }}
+group = {{ key_file = "group.key", machine = "bench.applications.on_mosaik:Ledger" }}
+consensus = {{ bootstrap_expect = {members}, bootstrap_delay = 0.2 }}
+"""
+
+
+async def _mosaik_node(_: AsyncExitStack, directory: Path) -> Deployment:
+    GroupKey.generate().write_file(directory / "group.key")
+    addresses = _addresses()
+    config = directory / "mosaik.toml"
+    config.write_text(_NODE_CONFIG.format(addresses=addresses, members=PROCESSES))
+
+    def parent(number: int) -> list[str]:
+        own = [f"--data-dir={directory / str(number)}", f"--listen={addresses[number]}"]
+        return [sys.executable, "-m", "mosaik", "node", f"--config={config}", *own, "--"]
+
+    return Deployment("SQLite, TLS", {}, parent=parent)
+
+
+def add_commit(commit: str) -> str:
+    """Add the embedded member of an earlier commit to `SYSTEMS`, and return its name."""
+
+    async def deploy(stack: AsyncExitStack, directory: Path) -> Deployment:
+        wrapper = wrapper_of(install(directory, commit))
+        embedded = await _mosaik(stack, directory)
+        return Deployment(embedded.description, embedded.options, parent=lambda _: wrapper)
+
+    name = f"mosaik-{commit}"
+    SYSTEMS[name] = SYSTEMS["mosaik"]._replace(title=f"mosaik at {commit}", deploy=deploy)
+    return name
 
 
 async def _etcd(stack: AsyncExitStack, directory: Path) -> Deployment:
@@ -81,6 +124,9 @@ async def _postgres(stack: AsyncExitStack, directory: Path) -> Deployment:
 
 _DURABLE: Final = "An acknowledged write is synced to two of three copies."
 SYSTEMS: Final = {
+    "mosaik-node": System(
+        "mosaik node", "on_mosaik_node", _mosaik_node, f"{_DURABLE} Failover is automatic."
+    ),
     "mosaik": System("mosaik", "on_mosaik", _mosaik, f"{_DURABLE} Failover is automatic."),
     "mosaik-leases": System(
         "mosaik with leases",
