@@ -58,7 +58,7 @@ def on_signals(
 def ignore_signals(signums: Iterable[int]) -> None:
     """Do nothing at these signals. Unlike `SIG_IGN`, that is not passed on to other programs."""
     for signum in signums:
-        signal.signal(signum, lambda *_: None)
+        signal.signal(signum, lambda _signum, _frame: None)
 
 
 def reset_signals_after_fork() -> None:

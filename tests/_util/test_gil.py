@@ -180,6 +180,6 @@ async def test_group_gives_starved_writer_pauses_and_reports_delay(
                 monkeypatch.setattr(LockSharer, "delay", delay)
                 [found] = [each for each in (await group.inspect()).problems if each.code == code]
                 assert "30 ms" in found.message
-                assert "`mosaik node`" in found.remedy
+                assert "`mosaik node -- COMMAND`" in found.remedy
     assert sys.getswitchinterval() == interval
     assert not gil.sharer_of(asyncio.get_running_loop())._outstanding

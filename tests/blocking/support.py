@@ -25,8 +25,8 @@ def join(network: Network, key: GroupKey, machine: StateMachine[C, Q, R]) -> Gro
     return group
 
 
-def until(condition: Callable[[], object], within: float = 20) -> None:
+def until(condition: Callable[[], object], within: float = 20, pause: float = 0.01) -> None:
     deadline = time.monotonic() + within
     while not condition():
         assert time.monotonic() < deadline, "the condition did not become true"
-        time.sleep(0.01)
+        time.sleep(pause)

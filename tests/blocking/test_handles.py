@@ -310,5 +310,7 @@ def test_node_of_the_parent_process_is_refused_with_the_remedy_for_preload(
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("mosaik.blocking.loop._current", object())
-        with pytest.raises(ConfigError, match=r"--preload.*first request.*`mosaik node`"):
+        with pytest.raises(
+            ConfigError, match=r"--preload.*first request.*`mosaik node -- COMMAND`"
+        ):
             network.groups()

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from mosaik import __version__
+from mosaik.cli.cluster.status import _find_obstacle
 from mosaik.errors import GroupTerminated, Offline, OutcomeUnknown, StorageFull, StorageUnavailable
 from mosaik.groups import GroupReport
 from mosaik.groups.bonds import statuses
@@ -121,6 +122,15 @@ def test_commit_history_returns_only_an_index_that_is_old_enough(
         assert history.old_index() == 139
         now += 60
         assert history.old_index() == 199
+
+
+async def test_outdated_code_shows_on_the_leader_and_holds_up_no_deploy(world: World) -> None:
+    (_, _, leader), (node, _, outdated), (_, _, other) = await three(world)
+    outdated._running.state.has_outdated_code = True
+    report = await report_with(leader, lambda each: codes(each) == ["code_changed"])
+    assert node.peer.short in report.problems[0].message
+    assert _find_obstacle(report, voters=3, target=0) is None
+    await close_all([leader, outdated, other])
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """Runs the recipes of docs/how-to/run-in-your-server.md, and reloads them under load.
 
-The files and the commands come from the page. Only the ports differ.
+The files and the commands come from the page. Only the ports differ, and the member imports its machine
+through a module that a test can edit.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ FILES: Final = files(PAGE)
 COMMANDS: Final = [command for block in commands(PAGE) for command in block]
 #: Seconds for any one step, on a loaded machine.
 TIMEOUT: Final = 90
+#: Seconds for a worker's call, which may have to outlast a member's start. gunicorn allows 30.
+CALL_TIMEOUT: Final = 25
 #: Requests that each caller must get acknowledged before a reload, and again after it.
 REQUESTS: Final = 10
 
@@ -48,7 +51,16 @@ class Project:
         self._processes: list[subprocess.Popen[bytes]] = []
         directory.mkdir(exist_ok=True)
         for name, text in FILES.items():
+            text = text.replace("mosaik.machines:Counter", "machine:Counter")
             (directory / name).write_text(text.replace("4433", str(self.node_port)))
+        self.machine = directory / "machine.py"
+        self.machine.write_text("from mosaik.machines import Counter\n")
+
+    def edit_machine(self, line: str) -> str:
+        """Add a line to the machine's module, and return the text that it had."""
+        before = self.machine.read_text()
+        self.machine.write_text(f"{before}{line}\n")
+        return before
 
     def __enter__(self) -> Self:
         for command in COMMANDS:
@@ -68,6 +80,7 @@ class Project:
         environ = {"PATH": path, "HOME": str(self.directory)}
         # uvicorn abandons a reload if a new worker needs more than 5 s to start.
         environ["UVICORN_TIMEOUT_WORKER_HEALTHCHECK"] = str(TIMEOUT)
+        environ["MOSAIK_CLIENTS__TIMEOUT"] = str(CALL_TIMEOUT)
         with (self.directory / "output").open("ab") as output:
             process = subprocess.Popen(
                 shlex.split(command.replace("8000", str(self.web_port))),
@@ -89,7 +102,7 @@ class Project:
     def output(self) -> str:
         """What the programs have written, without the access log."""
         text = (self.directory / "output").read_text(errors="replace")
-        return re.sub(r".*POST /count/.*\n", "", text)
+        return re.sub(r"(?m)^.*POST /count/.*\n", "", text)
 
     def post(self, key: str, *, cut_off: int | None = None) -> int:
         """Send a request. `cut_off` is the status with which this host ends one in a reload."""
@@ -114,14 +127,7 @@ class Project:
 
 def stop(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
-    assert process.wait(TIMEOUT) in {0, -signal.SIGTERM}
-
-
-def descendants(pid: int) -> set[int]:
-    """Return the running processes of the process group that this process leads, without itself."""
-    listed = subprocess.check_output(["ps", "-A", "-o", "pid=,pgid=,stat="], text=True)
-    rows = map(str.split, listed.splitlines())
-    return {int(row[0]) for row in rows if int(row[1]) == pid and row[2][0] != "Z"} - {pid}
+    assert process.wait(TIMEOUT) in {0, -signal.SIGTERM, 128 + signal.SIGTERM}
 
 
 class Caller:

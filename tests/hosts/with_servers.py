@@ -14,49 +14,57 @@ from typing import Literal, NamedTuple
 
 import pytest
 
-from tests.blocking.support import until
+from tests.blocking import support
 from tests.hosts.driver import (
     COMMANDS,
     FILES,
     TIMEOUT,
     Project,
-    descendants,
     reload_under_load,
     stop,
 )
+from tests.process_table import children, descendants, running
 
 
 class Recipe(NamedTuple):
     command: str
-    embeds: bool
     reload: Literal["restart", "SIGHUP", "edit"]
     workers: int = 1
     #: The host exits without waiting for its requests, and answers them with this status.
     cut_off: int | None = None
 
 
+#: The conditions run `ps` or read the whole log.
+until = partial(support.until, pause=0.25)
+
+DEPLOYED = "the new code is deployed"
 EMBEDDED_UVICORN = "uvicorn api:app --port 8000"
 EMBEDDED_GUNICORN = "gunicorn web:app --bind 127.0.0.1:8000 --threads 4"
-GUNICORN = "gunicorn web_client:app --bind 127.0.0.1:8000 --workers 2"
+UVICORN = "mosaik node -- uvicorn api:app --port 8000 --workers 3"
+GUNICORN = "mosaik node -- gunicorn web_client:app --bind 127.0.0.1:8000 --workers 3"
+SEPARATE_GUNICORN = GUNICORN.replace("mosaik node --", "env MOSAIK_CONFIG=client.toml")
+DEVELOP = "mosaik node --reload --"
 UWSGI = (
-    "uwsgi --module web_client:app --http-socket 127.0.0.1:8000 --master --processes 2 "
+    "mosaik node -- uwsgi --module web_client:app --http-socket 127.0.0.1:8000 --master --processes 3 "
     "--die-on-term --enable-threads --py-call-uwsgi-fork-hooks"
 )
 #: The harder case for a host that imports the application and then forks.
 USED_BEFORE_THE_FORK = FILES["web_client.py"] + "\ncounter.connect()\n"
-CELERY = "celery --app tasks worker --concurrency 2"
+CELERY = "mosaik node -- celery --app tasks worker --concurrency 3"
 RECIPES = {
-    "uvicorn": Recipe(EMBEDDED_UVICORN, True, "restart"),
-    "uvicorn-reload": Recipe(f"{EMBEDDED_UVICORN} --reload", True, "edit"),
-    "uvicorn-workers": Recipe("uvicorn api_client:app --port 8000 --workers 2", False, "SIGHUP", 2),
-    "gunicorn": Recipe(EMBEDDED_GUNICORN, True, "SIGHUP"),
-    "gunicorn-workers": Recipe(GUNICORN, False, "SIGHUP", 2),
-    "gunicorn-preload": Recipe(f"{GUNICORN} --preload", False, "SIGHUP", 2),
-    "gunicorn-gevent": Recipe(f"{GUNICORN} --worker-class gevent", False, "SIGHUP", 2),
-    "uwsgi": Recipe(UWSGI, False, "SIGHUP", 2),
-    "flask": Recipe("flask --app web_client run --port 8000 --debug", False, "edit"),
-    "django": Recipe(
-        "python -m django runserver 8000 --settings project", False, "edit", cut_off=500
+    "uvicorn": Recipe(EMBEDDED_UVICORN, "restart"),
+    "uvicorn-reload": Recipe(f"{EMBEDDED_UVICORN} --reload", "edit"),
+    "gunicorn": Recipe(EMBEDDED_GUNICORN, "SIGHUP"),
+    "gunicorn-separate": Recipe(SEPARATE_GUNICORN, "SIGHUP", 3),
+    "node-uvicorn": Recipe(UVICORN, "SIGHUP", 3),
+    "node-gunicorn": Recipe(GUNICORN, "SIGHUP", 3),
+    "node-gunicorn-preload": Recipe(f"{GUNICORN} --preload", "SIGHUP", 3),
+    "node-gunicorn-gevent": Recipe(f"{GUNICORN} --worker-class gevent", "SIGHUP", 3),
+    "node-uwsgi": Recipe(UWSGI, "SIGHUP", 3),
+    "node-uvicorn-reload": Recipe(f"{DEVELOP} {EMBEDDED_UVICORN} --reload", "edit"),
+    "node-flask": Recipe(f"{DEVELOP} flask --app web_client run --port 8000 --debug", "edit"),
+    "node-django": Recipe(
+        f"{DEVELOP} python -m django runserver 8000 --settings project", "edit", cut_off=500
     ),
 }
 
@@ -66,43 +74,61 @@ class Server:
         self.project = project
         self.recipe = recipe
         self.process = project.start(recipe.command)
+        self._is_under_node = recipe.command.startswith("mosaik node")
+
+    def restart(self) -> None:
+        old = descendants(self.process.pid)
+        stop(self.process)
+        assert not (self._is_under_node and running(old))
+        self.process = self.project.start(self.recipe.command)
+
+    def workers(self) -> set[int]:
+        """Return the processes below the server's first one."""
+        servers = children(self.process.pid) if self._is_under_node else {self.process.pid}
+        return {pid for server in servers for pid in descendants(server)}
 
     def reload(self) -> None:
-        """Reload, and wait until the old workers have ended."""
+        """Reload with new code for the machine, and wait until the old workers have ended."""
         if self.recipe.reload == "restart":
-            stop(self.process)
-            self.process = self.project.start(self.recipe.command)
+            self.restart()
             return
-        old = descendants(self.process.pid)
+        until(lambda: len(self.workers()) >= self.recipe.workers, TIMEOUT)
+        old, deploys = self.workers(), self.project.output.count(DEPLOYED)
+        if self._is_under_node:
+            self.project.edit_machine("# edited")
         if self.recipe.reload == "SIGHUP":
             self.process.send_signal(signal.SIGHUP)
+        if self._is_under_node:
+            until(lambda: self.project.output.count(DEPLOYED) > deploys, TIMEOUT)
         deadline = time.monotonic() + TIMEOUT
-        while len(old - descendants(self.process.pid)) < self.recipe.workers:
+        while len(old - running(old)) < self.recipe.workers:
             assert time.monotonic() < deadline, "the old workers still run"
             # A reloader misses an edit that precedes its first look at the file.
             if self.recipe.reload == "edit":
                 for file in self.project.directory.glob("*.py"):
                     file.touch()
                 with suppress(AssertionError):
-                    until(lambda: old - descendants(self.process.pid), 10)
+                    until(lambda: old - running(old), 10)
             time.sleep(0.1)
 
 
 def test_every_command_of_the_page_is_tested() -> None:
-    shown = {command for command in COMMANDS if not command.startswith("mosaik")}
+    shown = {command for command in COMMANDS if not command.startswith("mosaik key")}
     assert shown == {CELERY, *(recipe.command for recipe in RECIPES.values())}
 
 
 @pytest.mark.parametrize("recipe", RECIPES.values(), ids=list(RECIPES))
-def test_web_server_counts_exactly_through_two_reloads(recipe: Recipe, tmp_path: Path) -> None:
+def test_web_server_counts_exactly_through_two_reloads_and_a_stop(
+    recipe: Recipe, tmp_path: Path
+) -> None:
     with Project(tmp_path) as project:
-        if not recipe.embeds:
+        if recipe.command == SEPARATE_GUNICORN:
             project.start_node()
         if recipe.command == UWSGI or "--preload" in recipe.command:
             (tmp_path / "web_client.py").write_text(USED_BEFORE_THE_FORK)
         server = Server(project, recipe)
         send = partial(project.post, cut_off=recipe.cut_off)
-        reload_under_load(project, [send] * 4, [server.reload] * 2)
+        reload_under_load(project, [send] * 4, [server.reload, server.reload, server.restart])
         stop(server.process)
         # Django logs the requests that it cuts off. uWSGI closes the descriptors of a running thread.
         assert recipe.cut_off or recipe.command == UWSGI or "Traceback" not in project.output
@@ -128,7 +154,7 @@ def test_embedded_gunicorn_reloads_while_a_slow_request_holds_the_old_worker(
 
 def test_connected_gunicorn_outlasts_a_node_that_is_down(tmp_path: Path) -> None:
     with Project(tmp_path) as project:
-        server = Server(project, RECIPES["gunicorn-workers"])
+        server = Server(project, RECIPES["gunicorn-separate"])
         until(lambda: "Booting worker" in project.output, TIMEOUT)
         with pytest.raises(ConnectionError):
             project.post("early", cut_off=500)
@@ -157,9 +183,20 @@ current().run(start)
 def test_uwsgi_master_survives_reloads_while_the_background_thread_runs(tmp_path: Path) -> None:
     with Project(tmp_path) as project:
         (tmp_path / "web_client.py").write_text(USED_BEFORE_THE_FORK + AWAKE)
-        project.start_node()
         server = Server(project, RECIPES["uwsgi"])
         reload_under_load(project, [project.post], [server.reload] * 3)
+
+
+def three_hosts(stack: ExitStack, tmp_path: Path) -> list[Project]:
+    projects = [stack.enter_context(Project(tmp_path / each)) for each in "abc"]
+    bootstrap = [f"127.0.0.1:{project.node_port}" for project in projects]
+    for project in projects[1:]:
+        shutil.copy(projects[0].directory / "group.key", project.directory)
+    for project in projects:
+        config = project.directory / "mosaik.toml"
+        text = config.read_text().replace("bootstrap_expect = 1", "bootstrap_expect = 3")
+        config.write_text(text.replace("[network]", f"[network]\nbootstrap = {bootstrap}"))
+    return projects
 
 
 @pytest.mark.parametrize("name", ["uvicorn", "gunicorn"])
@@ -167,24 +204,52 @@ def test_three_embedded_members_count_exactly_while_reloaded_in_turn(
     name: str, tmp_path: Path
 ) -> None:
     with ExitStack() as stack:
-        projects = [stack.enter_context(Project(tmp_path / each)) for each in "abc"]
-        bootstrap = [f"127.0.0.1:{project.node_port}" for project in projects]
-        for project in projects[1:]:
-            shutil.copy(projects[0].directory / "group.key", project.directory)
-        for project in projects:
-            config = project.directory / "mosaik.toml"
-            text = config.read_text().replace("bootstrap_expect = 1", "bootstrap_expect = 3")
-            config.write_text(text.replace("[network]", f"[network]\nbootstrap = {bootstrap}"))
+        projects = three_hosts(stack, tmp_path)
         servers = [Server(project, RECIPES[name]) for project in projects]
         sends = [project.post for project in projects]
         reload_under_load(projects[0], sends, [server.reload for server in servers])
         assert not any("Traceback" in project.output for project in projects)
 
 
+def refuse_broken_code(server: Server) -> None:
+    before = descendants(server.process.pid)
+    working = server.project.edit_machine("import missing_library")
+    server.process.send_signal(signal.SIGHUP)
+    until(lambda: "the new code is refused" in server.project.output, TIMEOUT)
+    assert "No module named 'missing_library'" in server.project.output
+    time.sleep(2)  # A server that had got the signal would start a worker by now.
+    assert descendants(server.process.pid) == before
+    server.project.machine.write_text(working)
+
+
+def kill_and_start(server: Server) -> None:
+    before = descendants(server.process.pid)
+    server.process.kill()
+    until(lambda: not running(before), TIMEOUT)
+    server.process = server.project.start(server.recipe.command)
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("name", ["node-uvicorn", "node-gunicorn"])
+def test_three_hosts_count_exactly_through_broken_code_new_code_and_sigkill(
+    name: str, tmp_path: Path
+) -> None:
+    with ExitStack() as stack:
+        projects = three_hosts(stack, tmp_path)
+        servers = [Server(project, RECIPES[name]) for project in projects]
+        actions = (refuse_broken_code, Server.reload)
+        steps = [partial(action, server) for action in actions for server in servers]
+        steps.append(partial(kill_and_start, servers[0]))
+        reload_under_load(projects[0], [project.post for project in projects], steps)
+        assert not any("Traceback" in project.output for project in projects)
+
+
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SADeprecationWarning")  # in Celery's broker
-def test_celery_counts_exactly_through_two_restarts(tmp_path: Path) -> None:
+def test_celery_counts_exactly_through_a_reload_and_a_stop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Project(tmp_path) as project, chdir(tmp_path):
-        project.start_node()
+        monkeypatch.setenv("MOSAIK_CONFIG", "client.toml")
         tasks = runpy.run_path("tasks.py", run_name="tasks")
 
         def send(key: str) -> int:
@@ -193,8 +258,8 @@ def test_celery_counts_exactly_through_two_restarts(tmp_path: Path) -> None:
             result.forget()  # A repeat must get its answer from mosaik.
             return count
 
-        server = Server(project, Recipe(CELERY, False, "restart"))
-        reload_under_load(project, [send] * 4, [server.reload] * 2)
+        server = Server(project, Recipe(CELERY, "SIGHUP", 3))
+        reload_under_load(project, [send] * 4, [server.reload, server.restart])
         stop(server.process)
         tasks["counter"].close()
         assert "Traceback" not in project.output

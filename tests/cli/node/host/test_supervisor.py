@@ -7,12 +7,16 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from mosaik import GroupKey
 from mosaik.cli import main
+from mosaik.primitives.peer import SecretKey
+from mosaik.tickets import Es256SigningKey, JwtTicketBuilder
+from mosaik.transport.identity import write_key_file
 from tests.blocking.support import until
 from tests.platforms import needs_linux, needs_posix
 from tests.process_table import descendants, running
@@ -297,3 +301,29 @@ def test_missing_program_exits_with_127_before_any_data_exists(host: Host) -> No
     assert host.finish() == 127
     assert "cannot run no-such-program" in host.log
     assert not (host.directory / "data").exists()
+
+
+@pytest.mark.slow
+@needs_signals
+def test_command_and_deploy_use_the_clients_ticket(host: Host) -> None:
+    directory, issuer = host.directory, Es256SigningKey.random()
+    issuer.verifying_key().write_file(directory / "issuer.pub")
+    tickets = JwtTicketBuilder(issuer).expires_in(timedelta(hours=1))
+    (directory / "data").mkdir(mode=0o700)
+    for key_file, ticket_file in {"data/key": "member.jwt", "web.key": "web.jwt"}.items():
+        secret = SecretKey.generate()
+        write_key_file(directory / key_file, secret)
+        (directory / ticket_file).write_bytes(tickets.build(secret.peer).data)
+    config = f'{CONFIG}issuer_keys = ["issuer.pub"]\nticket_file = "member.jwt"'
+    (directory / "mosaik.toml").write_text(config)
+    host.start()
+    assert host.finish() == 1
+    assert "[clients] ticket_file" in host.log
+
+    clients = '[clients]\nidentity_file = "web.key"\nticket_file = "web.jwt"'
+    (directory / "mosaik.toml").write_text(config.replace("[clients]", clients))
+    host.start()
+    assert host.ask("add()") == "1"
+    (directory / "shop.py").write_text(NEW_SHOP)
+    assert host.deploy() == "deployed"
+    assert host.ask("add()") == "101"
