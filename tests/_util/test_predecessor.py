@@ -122,7 +122,8 @@ async def test_node_waits_for_directory_ports_and_store_with_one_log_line(
 
 async def test_error_after_the_timeout_names_the_holder_and_the_remedy(tmp_path: Path) -> None:
     with holding(tmp_path / "lock") as predecessor:
-        expected = rf"in use by process {predecessor.pid}\b.*predecessor_timeout.*`mosaik node -- COMMAND`.*Client"
+        remedy = "`mosaik node -- COMMAND`.*Client"
+        expected = rf"in use by process {predecessor.pid}\b.*predecessor_timeout.*{remedy}"
         with pytest.raises(ConfigError, match=expected):
             await node(tmp_path, 0.2).start()
 
