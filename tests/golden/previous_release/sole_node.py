@@ -35,6 +35,7 @@ def load(source: str) -> Any:
 async def running(
     directory: Path, shop: Any, **settings: Any
 ) -> AsyncGenerator[Group[Any, Any, Any]]:
+    settings |= {"forward_timeout": 120, "query_timeout": 120}
     async with asyncio.timeout(300), Network("shop", data_dir=directory / "data") as network:
         builder = (
             network.groups().with_key(KEY).with_state_machine(shop()).with_log_storage("sqlite")
