@@ -103,6 +103,22 @@ def test_value_of_a_removed_member_stays_reserved() -> None:
     deploy(harness, *sizes("A B C"))
 
 
+def indexed_without_a_held_member() -> Harness:
+    index = attribute(
+        "by_cents: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]"
+    )
+    changes = field("plan: Plan = Plan.FREE"), index
+    harness = started("self.orders.update(a=Order(1, Plan.PRO), b=Order(2))", *changes)
+    deploy(harness, *changes, ("    PRO = (20, 10)\n", ""), rollout=True)
+    return harness
+
+
+def test_narrower_code_maintains_an_index() -> None:
+    harness = indexed_without_a_held_member()
+    run(harness, "self.orders['b'].cents = 0")
+    assert read(harness, "[*self.by_cents]") == "[(0, 'b'), (1, 'a')]"
+
+
 def test_class_of_a_union_is_not_taken_for_renamed_by_another_place() -> None:
     def states(name: str) -> tuple[Edit, ...]:
         places = attribute(f"all: list[Order | {name}] = []"), attribute(f"it: list[{name}] = []")
