@@ -119,6 +119,15 @@ def test_narrower_code_maintains_an_index() -> None:
     assert read(harness, "[*self.by_cents]") == "[(0, 'b'), (1, 'a')]"
 
 
+@pytest.mark.parametrize("statement", ["del self.orders['a']", "self.orders['a'] = Order(3)"])
+def test_narrower_code_removes_an_indexed_row_that_it_cannot_read(statement: str) -> None:
+    harness = indexed_without_a_held_member()
+    run(harness, statement)
+    harness.upgrade()
+    scan = read(harness, "sorted((it.cents, key) for key, it in self.orders.items())")
+    assert read(harness, "[*self.by_cents]") == scan
+
+
 def test_class_of_a_union_is_not_taken_for_renamed_by_another_place() -> None:
     def states(name: str) -> tuple[Edit, ...]:
         places = attribute(f"all: list[Order | {name}] = []"), attribute(f"it: list[{name}] = []")
