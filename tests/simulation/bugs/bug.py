@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from tests.planting import Bug, Patches, Plant, register
@@ -11,6 +12,10 @@ from tests.simulation import Property, Scenario
 
 #: The `min_commands` of scenarios with extra faults, which leave the group less time to serve.
 MIN_COMMANDS: Final = 120
+
+short_machine_run: Final = partial(
+    Scenario, machine=True, upgrades=True, clients=2, seconds=4.0, min_commands=0, min_faults=0
+)
 
 
 @dataclass(frozen=True)

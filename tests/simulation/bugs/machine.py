@@ -24,15 +24,12 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import EntryKind
 from tests.planting import edits, returns, skips
-from tests.simulation import Property, Scenario
-from tests.simulation.bugs.bug import bug
+from tests.simulation import Property
+from tests.simulation.bugs.bug import bug, short_machine_run
 
 __all__: list[str] = []
 
 machine_bug = partial(bug, machine=True)
-_short_run = partial(
-    Scenario, machine=True, upgrades=True, clients=2, seconds=4.0, min_commands=0, min_faults=0
-)
 
 
 def _change_new_tips(patch: pytest.MonkeyPatch, change: Callable[[Tip], object]) -> None:
@@ -87,7 +84,7 @@ def tip_is_built_before_the_log_is_applied(patch: pytest.MonkeyPatch) -> None:
     ).plant(patch)
 
 
-@machine_bug(Property.TIP, seeds=5, scenario=_short_run(faults={"leadership transfer": 0.3}))
+@machine_bug(Property.TIP, seeds=5, scenario=short_machine_run(faults={"leadership transfer": 0.3}))
 def tip_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
     """A node that is elected again continues from the end of its earlier term."""
     edits(Evaluator.follow, "self.drop_tip()", "self._migration = self._waited_at = None").plant(
@@ -221,14 +218,16 @@ def migration_is_visible_in_parts(patch: pytest.MonkeyPatch) -> None:
     Property.COMMITTED_RUNS,
     Property.NO_BUG_REPORTED,
     seeds=10,
-    scenario=_short_run(faults={}, clients=1, seconds=12.0),
+    scenario=short_machine_run(faults={}, clients=1, seconds=12.0),
 )
 def unfinished_migration_is_kept(patch: pytest.MonkeyPatch) -> None:
     """The parts of a deposed leader appear together with those of the next one, or block a command."""
     edits(StagedParts.discard, "self._runner.discard_staged()", "pass").plant(patch)
 
 
-@machine_bug(Property.WHOLE_MIGRATION, seeds=5, scenario=_short_run(faults={}, snapshot_entries=4))
+@machine_bug(
+    Property.WHOLE_MIGRATION, seeds=5, scenario=short_machine_run(faults={}, snapshot_entries=4)
+)
 def snapshot_is_taken_within_a_migration(patch: pytest.MonkeyPatch) -> None:
     """It lacks the parts so far, whose entries are then pruned."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 import pytest
@@ -16,16 +17,20 @@ from mosaik.groups.runtime.machine.versions.rollout import Rollout
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.replication import default_edits
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord
-from tests.planting import edits, returns
+from tests.planting import edits, returns, skips
 from tests.simulation import Property
-from tests.simulation.bugs.bug import bug
+from tests.simulation.bugs.bug import bug, short_machine_run
 
 __all__: list[str] = []
+
+#: Without faults, more releases reach every member.
+_ROLLOUTS: Final = short_machine_run(faults={}, clients=1, seconds=12.0)
 
 
 @bug(Property.VERSION_IN_FORCE, seeds=5, upgrades=True)
@@ -92,6 +97,18 @@ def attribute_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
 def field_has_the_default_of_the_code(patch: pytest.MonkeyPatch) -> None:
     """A row that lacks a field ignores the recorded default, so an edit changes its value."""
     edits(Defaults.of_field, "if key in self.fields", "if False").plant(patch)
+
+
+@bug(Property.RECORDED_DEFAULT, seeds=10, machine=True, scenario=_ROLLOUTS)
+def used_default_is_replaced(patch: pytest.MonkeyPatch) -> None:
+    """A leader ignores the marks, and replaces or drops a default on which rows depend."""
+    edits(RowsCode.amended, "marks_in(self._runner.rows)", "frozenset()").plant(patch)
+
+
+@bug(Property.VERSION_IN_FORCE, seeds=20, machine=True, scenario=_ROLLOUTS)
+def narrowing_ignores_the_rows(patch: pytest.MonkeyPatch) -> None:
+    """The leader records the removal of an enum member that a row holds."""
+    skips(Transition._require_fit).plant(patch)
 
 
 @bug(Property.FITTING_CODE_RUNS, seeds=5, machine=True)

@@ -26,9 +26,10 @@ from mosaik.primitives.position import Cursor
 from mosaik.primitives.session_header import SessionOp, caller_of, split_effects, unwrap
 from mosaik.schema.calls.names import NAME_FIELD
 from tests.simulation.checks.ledger import Ledger
+from tests.simulation.checks.reference_defaults import ReferenceDefaults
 from tests.simulation.checks.reference_map import ReferenceSessions
-from tests.simulation.checks.reference_tasks import ReferenceTasks
-from tests.simulation.checks.release import Addition, Release, defaults_of, release_of
+from tests.simulation.checks.reference_tasks import ReferenceTasks, is_delivered
+from tests.simulation.checks.release import REMOVABLE, Addition, Release, defaults_of, release_of
 from tests.simulation.checks.versions import newest_record
 from tests.simulation.checks.violation import Property
 
@@ -78,6 +79,10 @@ class Call(NamedTuple):
     is_resale: bool = False
 
     @property
+    def sells(self) -> bool:
+        return self.action not in (Action.LOOK, Action.REFUND)
+
+    @property
     def additions(self) -> Addition:
         """What code must have to make this call."""
         if self.is_resale:
@@ -86,6 +91,8 @@ class Call(NamedTuple):
 
 
 class Seat(NamedTuple):
+    """A sold seat. It has only its number in code that cannot read it."""
+
     number: int
     token: int = 0
     sales: int = 0
@@ -128,7 +135,8 @@ class Run(NamedTuple):
 Outcome = int | tuple[str, int]
 TOO_SLOW: Final = ("TimeLimitExceeded", 0)
 REFUSED: Final = ("VersionNotInForce", 0)
-_WITH_DEFAULTS: Final = Addition.ARGUMENT | Addition.FIELD | Addition.ATTRIBUTE
+#: The command has read or written a value that its code does not allow.
+_MISFIT: Final = ("CommandFailed", 0)
 
 
 def is_failure(outcome: Outcome) -> bool:
@@ -149,7 +157,7 @@ class ReferenceOffice:
         events: The token of each event, by revision.
         timers: By key, the due time, the command and the number of failures.
         initial_additions: Those with which the cluster was bootstrapped.
-        holds_resale: The indices at which a timer holds the added command.
+        held: At each log index, the removable additions that a row or a timer holds.
     """
 
     def __init__(self, ledger: Ledger, cluster_id: bytes) -> None:
@@ -163,7 +171,7 @@ class ReferenceOffice:
         self.timers: Final[dict[str, tuple[int, Call, int]]] = {}
         self.tasks: Final = ReferenceTasks(ledger)
         self.initial_additions = Addition.NONE
-        self.holds_resale: Final = set[int]()
+        self.held: Final = [Addition.NONE]
         self.revoked: Final = set[str]()
         self._ledger: Final = ledger
         self._committed: Final = ledger.cluster(cluster_id).committed
@@ -172,9 +180,9 @@ class ReferenceOffice:
         self._state = Contents()
         self._version = 0
         self._in_force = Addition.NONE
-        #: The recorded defaults, now and at each log index.
-        self._defaults: dict[Addition, int] = {}
-        self._defaults_at: Final = [self._defaults]
+        self._defaults: Final = ReferenceDefaults(ledger)
+        #: The recorded defaults at each log index.
+        self._defaults_at: Final = [self._defaults.recorded]
 
     def catch_up(self) -> None:
         """Follow the entries that were committed since the last call, and check their runs."""
@@ -184,9 +192,17 @@ class ReferenceOffice:
             else:
                 self._follow_other(entry)
             self.states.append(self._state)
-            self._defaults_at.append(self._defaults)
-            if any(call.is_resale for _, call, _ in self.timers.values()):
-                self.holds_resale.add(entry.index)
+            self._defaults_at.append(self._defaults.recorded)
+            self.held.append(self._find_held())
+
+    def _find_held(self) -> Addition:
+        default = self._defaults.recorded.get(Addition.ATTRIBUTE)
+        found = {
+            Addition.COMMAND: any(call.is_resale for _, call, _ in self.timers.values()),
+            Addition.ATTRIBUTE: self._state.waiting not in (None, default),
+            Addition.MEMBER: any(seat.is_box for seat in self._state.seats),
+        }
+        return Addition(sum(it.value for it in found if found[it]))
 
     def contents(self, index: int, release: Release) -> Contents:
         """Return what some code must read at a log index."""
@@ -212,22 +228,19 @@ class ReferenceOffice:
         additions, defaults = release_of(record).additions, defaults_of(record)
         if entry.kind is EntryKind.BOOTSTRAPPED:
             self.initial_additions = self._in_force = additions
-        added = additions & ~self._in_force
-        kept = {it: value for it, value in self._defaults.items() if it in (*additions, *defaults)}
-        self._ledger.require(
-            kept.items() <= defaults.items() and {*(added & _WITH_DEFAULTS)} <= defaults.keys(),
-            Property.RECORDED_DEFAULT,
-            f"{entry} has {additions} with the defaults {defaults}, after {self._defaults}",
-        )
-        removed = self._in_force & ~additions
-        removable = Addition.NONE if entry.index - 1 in self.holds_resale else Addition.COMMAND
-        detail = f"{entry} removes {removed}"
-        self._ledger.require(removed in removable, Property.VERSION_IN_FORCE, detail)
-        self._ledger.counts["commands removed"] += bool(removed)
-        self._in_force, self._defaults = additions, defaults
+        self._defaults.follow(entry, self._in_force, additions, defaults)
+        removed, held = self._in_force & ~additions, self.held[entry.index - 1]
+        detail = f"{entry} removes {removed}, and the state holds {held}"
+        self._ledger.require(removed in REMOVABLE & ~held, Property.VERSION_IN_FORCE, detail)
+        for each in removed:
+            self._ledger.counts[f"removed: {each.name}".lower()] += 1
+        if Addition.ATTRIBUTE in removed:
+            self._state = self._state._replace(waiting=None)
+        self._in_force = additions
 
     def _migrate(self, entry: Entry[Any], run: Run) -> None:
-        expected = _as_read(self._state, self._defaults, run.contents.release)
+        self._defaults.on_hook(run.contents.release.additions & ~self._in_force)
+        expected = _as_read(self._state, self._defaults.recorded, run.contents.release)
         self._require_seen(entry, run.contents, expected)
         rows = {(run.token + each) % ARCHIVE_KEYS: run.token for each in range(MIGRATED_ROWS)}
         archive = dict(self._state.archive) | rows
@@ -284,7 +297,7 @@ class ReferenceOffice:
     def _run(self, entry: Entry[Any], call: Call) -> Outcome:
         release, run = self.leaders[entry.term], self.runs.get(entry.cursor)
         self._require_may_lead(entry, release)
-        default = self._defaults.get(Addition.ARGUMENT, release.default)
+        default = self._defaults.recorded.get(Addition.ARGUMENT, release.default)
         is_default = call.tip == default and Addition.ARGUMENT in release.additions
         if not is_default and call.additions not in self._in_force & release.additions:
             self._skip(entry, "call not in force")
@@ -295,15 +308,30 @@ class ReferenceOffice:
             self._ledger.counts["skipped: known to be slow"] += 1
             return TOO_SLOW
         tip = (
-            None if call.is_resale else _read(Addition.ARGUMENT, call.tip, self._defaults, release)
+            None
+            if call.is_resale
+            else _read(Addition.ARGUMENT, call.tip, self._defaults.recorded, release)
         )
-        contents = _as_read(self._state, self._defaults, release)
+        contents = _as_read(self._state, self._defaults.recorded, release)
         self._require_seen(
             entry,
             (run.contents, run.tip, run.time_ms, run.version, run.caller),
             (contents, tip, entry.time_ms, self._version, _caller_of(entry)),
         )
         self.tips[call.request] = tip
+        outcome = self._act(entry, call, run, release)
+        if isinstance(outcome, int):
+            defers = call.action == Action.REFUND or (
+                call.sells and (call.later is not None or is_delivered(run.token))
+            )
+            self._defaults.on_success(release.additions & ~self._in_force, defers_calls=defers)
+        return outcome
+
+    def _act(self, entry: Entry[Any], call: Call, run: Run, release: Release) -> Outcome:
+        if any(it.number == call.seat and not _can_read(release, it) for it in self._state.seats):
+            self._ledger.counts["calls on an unreadable row"] += 1
+            if call.sells:
+                return _MISFIT
         if self._schedules_addition(call, release):
             self._ledger.counts["writes of an addition refused"] += 1
             return REFUSED
@@ -316,7 +344,7 @@ class ReferenceOffice:
                 return TOO_SLOW
             case Action.DONATE if release.version > 1 and self._version != 2:
                 self._ledger.counts["writes beyond the version"] += 1
-                return REFUSED if self._version < 2 else ("CommandFailed", 0)
+                return REFUSED if self._version < 2 else _MISFIT
             case Action.LOOK:
                 pass
             case Action.REFUND:
@@ -328,22 +356,16 @@ class ReferenceOffice:
 
     def _schedules_addition(self, call: Call, release: Release) -> bool:
         """Return True if ``schedule`` raises, which it does before the command can reject or fail."""
-        if call.later is None or call.is_resale or call.action in (Action.LOOK, Action.REFUND):
+        if call.later is None or call.is_resale or not call.sells:
             return False
         is_early = Addition.ARGUMENT in release.additions & ~self._in_force
-        return is_early and release.default != self._defaults.get(Addition.ARGUMENT)
+        return is_early and release.default != self._defaults.recorded.get(Addition.ARGUMENT)
 
     def _require_may_lead(self, entry: Entry[Any], release: Release) -> None:
         """Require that a leader's code fits, and that the defaults of all its state are recorded."""
         fits = release.fits(Release(self._version, self._in_force))
         self._ledger.require(fits, Property.VERSION_IN_FORCE, f"{release} judged {entry}")
-        early = release.additions & ~self._in_force & _WITH_DEFAULTS
-        detail = f"{release} judged {entry} with the defaults {self._defaults}"
-        self._ledger.require({*early} <= self._defaults.keys(), Property.RECORDED_DEFAULT, detail)
-        is_edited = any(
-            self._defaults.get(it, release.default) != release.default for it in release.additions
-        )
-        self._ledger.counts["runs with an edited default"] += is_edited
+        self._defaults.require_recorded(entry, release, self._in_force)
 
     def _seats_without(self, number: int) -> tuple[Seat, ...]:
         return tuple(each for each in self._state.seats if each.number != number)
@@ -358,7 +380,7 @@ class ReferenceOffice:
         is_box = seat.is_box or (action == Action.BOX and Addition.MEMBER in has)
         stored = {Addition.FIELD: row, Addition.ATTRIBUTE: waiting, Addition.MEMBER: is_box or None}
         for addition in ~self._in_force:
-            if stored.pop(addition, None) not in (None, self._defaults.get(addition)):
+            if stored.pop(addition, None) not in (None, self._defaults.recorded.get(addition)):
                 self._ledger.counts["writes of an addition refused"] += 1
                 return REFUSED
         self._ledger.counts["writes of an addition"] += (row, waiting, is_box) != (
@@ -401,9 +423,16 @@ def _read(
     return defaults.get(addition, release.default) if value is None else value
 
 
+def _can_read(release: Release, seat: Seat) -> bool:
+    return not seat.is_box or Addition.MEMBER in release.additions
+
+
 def _as_read(state: Contents, defaults: dict[Addition, int], release: Release) -> Contents:
     seats = (
-        it._replace(row=_read(Addition.FIELD, it.row, defaults, release)) for it in state.seats
+        it._replace(row=_read(Addition.FIELD, it.row, defaults, release))
+        if _can_read(release, it)
+        else Seat(it.number)
+        for it in state.seats
     )
     waiting = _read(Addition.ATTRIBUTE, state.waiting, defaults, release)
     by_token = tuple(sorted(((it.token, it.number), it.number) for it in state.seats))

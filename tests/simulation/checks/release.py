@@ -16,7 +16,15 @@ from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.model import StateSchema
 from mosaik.schema.recorded import read_record
 
-__all__ = ["ALL_ADDITIONS", "DEFAULTS", "Addition", "Release", "defaults_of", "release_of"]
+__all__ = [
+    "ALL_ADDITIONS",
+    "DEFAULTS",
+    "REMOVABLE",
+    "Addition",
+    "Release",
+    "defaults_of",
+    "release_of",
+]
 
 
 class Addition(Flag):
@@ -36,6 +44,8 @@ class Addition(Flag):
 
 
 ALL_ADDITIONS: Final = ~Addition.NONE
+#: What a release may remove again without a mark, once no row or timer holds it.
+REMOVABLE: Final = Addition.COMMAND | Addition.ATTRIBUTE | Addition.MEMBER
 DEFAULTS: Final = (1, 2, 3)
 
 
@@ -51,8 +61,11 @@ class Release(NamedTuple):
         return self.version >= other.version and other.additions in self.additions
 
     def fits(self, in_force: Release) -> bool:
-        """Return True if a member may run this release, provided that no timer needs its missing command."""
-        return self.covers(in_force.without(Addition.COMMAND))
+        """Return True if a member may run this release, unless the state at its start forbids that."""
+        # Version 2 adds an attribute. Together with the loss of another, that could be a rename.
+        gains = (in_force.version, self.version) == (1, 2)
+        removable = REMOVABLE & ~Addition.ATTRIBUTE if gains else REMOVABLE
+        return self.covers(in_force.without(removable))
 
     def union(self, other: Release) -> Release:
         """Return this release with all that the other has."""

@@ -4,7 +4,7 @@ The restarts are the injector's own crashes and shutdowns, and they overlap with
 rollback can therefore race with an activation. The node must then stop, and gets the newer code again.
 
 The releases of a `Map` are its versions. Those of a `Machine` are drawn: each may raise the version, make
-additions, remove the added command and edit the defaults. One may overtake another.
+additions, remove some of them again and edit the defaults. One may overtake another.
 """
 
 from __future__ import annotations
@@ -17,7 +17,14 @@ from typing import Any, Final
 from mosaik.errors import MosaikError
 from mosaik.groups import Group
 from tests.simulation.checks import Property
-from tests.simulation.checks.release import ALL_ADDITIONS, DEFAULTS, Addition, Release, release_of
+from tests.simulation.checks.release import (
+    ALL_ADDITIONS,
+    DEFAULTS,
+    REMOVABLE,
+    Addition,
+    Release,
+    release_of,
+)
 from tests.simulation.checks.versions import NEWEST_VERSION, newest_record, release_in_force
 from tests.simulation.faults.injector import FaultInjector
 from tests.simulation.world.node import SimNode
@@ -38,6 +45,8 @@ _FINISH_TIMEOUT: Final = 150.0
 _ROLLBACK_RATE: Final = 0.15
 #: The fraction of steps in which another release of a `Machine` overtakes the one that is being deployed.
 _OVERTAKE_RATE: Final = 0.04
+#: The same once every node has had a release with a removal, which a row or a timer may block for good.
+_GIVE_UP_RATE: Final = 0.15
 #: The chance of each addition in the first release of a `Machine`, and of each kind of change in a later one.
 _FIRST_ADDITION_RATE: Final = 0.15
 _CHANGE_RATE: Final = 0.45
@@ -95,11 +104,15 @@ class Rollout:
     def _choose_target(self, in_force: Release) -> None:
         """Draw the next release of a `Machine`, if the last one is done, is refused or is overtaken."""
         rng, target = self._rng, self._target
-        is_done = in_force.covers(target) and not self._behind(target)
-        if target.fits(in_force) and not is_done and rng.random() >= _OVERTAKE_RATE:
+        is_done = in_force.covers(target) and target.covers(in_force) and not self._behind(target)
+        may_be_blocked = not target.covers(in_force) and all(
+            target in self._world.ledger.releases[node.peer] for node in self._world.nodes
+        )
+        rate = _GIVE_UP_RATE if may_be_blocked else _OVERTAKE_RATE
+        if target.fits(in_force) and not is_done and rng.random() >= rate:
             return
         version = min(in_force.version + (rng.random() < _CHANGE_RATE), NEWEST_VERSION)
-        kept = in_force.without(Addition.COMMAND) if rng.random() < _CHANGE_RATE else in_force
+        kept = in_force.without(self._draw_additions(_CHANGE_RATE) & REMOVABLE)
         added = self._draw_additions(_CHANGE_RATE) & ~in_force.additions
         default = rng.choice(DEFAULTS) if rng.random() < _CHANGE_RATE else target.default
         self._target = Release(version, kept.additions | added, default)
@@ -137,7 +150,7 @@ class Rollout:
             confirmed = node.running_release._replace(version=await group.upgrade())
             record = newest_record(self._world.ledger.cluster(node.cluster_id).committed)
             self._world.require(
-                release_of(record).fits(confirmed),
+                release_of(record).covers(confirmed.without(Addition.COMMAND)),
                 Property.CONFIRMED_CHANGE,
                 f"{node.name} confirmed {confirmed}, but {release_of(record)} is in force",
             )

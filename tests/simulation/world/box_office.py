@@ -3,12 +3,14 @@
 # Annotations are evaluated at once, because those of a release name its own classes.
 import asyncio
 from collections import OrderedDict, deque
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import cache
 from typing import Annotated, Any, ClassVar, Final
 
 from mosaik import IndexOf, Machine, Rejected, Retired, Since, Table, TaskRun, command, query, task
+from mosaik.errors import CodecError
 from mosaik.machines import ApplyContext, Command
 from tests.simulation.checks import MonitoredNode
 from tests.simulation.checks.reference_office import (
@@ -85,7 +87,8 @@ class BoxOffice(Machine, tasks=[deliver]):
         run.office(node.cluster_id).runs[self.context.cursor] = self._describe_run(token, call.tip)
         action = action_of(call.action, token, is_timer=call.request == 0)
         if action is Action.REFUND:
-            self.seats.pop(call.seat, None)
+            if call.seat in self.seats:
+                del self.seats[call.seat]  # Unlike `pop`, this does not read the row.
             self.cancel(str(call.seat))
         elif action is not Action.LOOK:
             self._sell(call, token)
@@ -138,12 +141,8 @@ class BoxOffice(Machine, tasks=[deliver]):
     @query
     def contents(self) -> Contents:
         office: Any = self  # An index needs the class of the seats, which each release defines.
-        seats = tuple(
-            Seat(number, it.token, it.sales, getattr(it, "row", None), it.kind.name == "BOX")
-            for number, it in self.seats.items()
-        )
         return Contents(
-            seats,
+            self._read_seats(),
             tuple(self.recent),
             tuple(self.archive.items()),
             self.takings,
@@ -154,6 +153,16 @@ class BoxOffice(Machine, tasks=[deliver]):
             self.receipts,
             tuple(office.by_token.items()),
         )
+
+    def _read_seats(self) -> tuple[Seat, ...]:
+        """Go on after a row that this code cannot read, or every command would fail with it."""
+        with suppress(CodecError):
+            return tuple(_describe_seat(*each) for each in self.seats.items())
+        seats = {number: Seat(number) for number in self.seats}
+        for number in seats:
+            with suppress(CodecError):
+                seats[number] = _describe_seat(number, self.seats[number])
+        return tuple(seats.values())
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
         self.migrate(1)
@@ -236,6 +245,10 @@ def office_of(code: Release) -> type[BoxOffice]:
                 return self._serve(Call(request, seat, action, later, is_resale=True))
 
     return Office
+
+
+def _describe_seat(number: int, seat: Any) -> Seat:
+    return Seat(number, seat.token, seat.sales, getattr(seat, "row", None), seat.kind.name == "BOX")
 
 
 def _process() -> tuple[RunContext, MonitoredNode]:

@@ -436,9 +436,10 @@ class SimNode(MonitoredNode):
         if not is_refused and context.scenario.machine:
             model = context.office(self.cluster_id)
             model.catch_up()
-            is_held = self.applied_index in model.holds_resale
-            is_refused = is_held and Addition.COMMAND not in running.additions
-            context.ledger.counts["stopped for a timer"] += is_refused
+            lacking = model.held[self.applied_index] & ~running.additions
+            is_refused = bool(lacking & (Addition.COMMAND | Addition.ATTRIBUTE))
+            context.ledger.counts["stopped for a timer"] += Addition.COMMAND in lacking
+            context.ledger.counts["stopped for an attribute"] += Addition.ATTRIBUTE in lacking
         detail = f"{self.name} runs {running}, and {in_force} is in force: {error}"
         context.require(is_refused, Property.FITTING_CODE_RUNS, detail)
         self.release = self.release.union(in_force)
