@@ -15,9 +15,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
-from mosaik.encoding.canonical import container_header
-from mosaik.encoding.codec import split_encoded
-from mosaik.encoding.wire_type import UNSET_FIELDS
+from mosaik.encoding.canonical import container_header, split_encoded
+from mosaik.encoding.wire_type import TAG_FIELD, UNSET_FIELDS
 from mosaik.errors import CodecError
 from mosaik.schema.calls.members import has_text_form, kind_of_constant
 from mosaik.schema.calls.names import describe_call, name_in
@@ -53,6 +52,7 @@ class Edits(NamedTuple):
         closed: The parts in which a value raises `Lacking` if it is none of their constants or other members.
         pinned: The default of a retired part. Any other value raises `Lacking`.
         drop: The parts that are removed with any value.
+        untagged: The parts whose record loses its tag.
     """
 
     fill: Mapping[Part, bytes] = {}
@@ -63,6 +63,7 @@ class Edits(NamedTuple):
     closed: Collection[Part] = ()
     pinned: Mapping[Part, bytes] = {}
     drop: Collection[Part] = ()
+    untagged: Collection[Part] = ()
 
 
 class Editor:
@@ -89,8 +90,7 @@ class Editor:
             raise CodecError(f"not a {self._kind} of {self._machine}: {error}") from error
         return call if edited == call else edited
 
-    def apply_to(self, part: Part, value: Any) -> Any:
-        """Do `apply` for the encoded value of one part."""
+    def _part(self, part: Part, value: Any) -> Any:
         if part not in self._relevant:
             return value
         is_map, items = split_encoded(value)
@@ -103,13 +103,16 @@ class Editor:
             if part in self._edits.closed and _is_unlisted(part, scalar := decode(value)):
                 raise Lacking(f"the member {scalar!r:.100} of {part.describe(self._machine)}")
             return value
+        if record is not None and is_map and part in self._edits.untagged:
+            at = 2 * [*map(decode, items[::2])].index(TAG_FIELD)
+            return self._record(record, items[:at] + items[at + 2 :])
         if record is not None:
             return self._record(record, items) if record in self._relevant else value
         edited: list[Any] = []
         for at, item in enumerate(items):
             step = ("key", "value")[at % 2] if is_map else "item"
             inner = part.items.get(step) or part.items.get(str(at))
-            edited.append(item if inner is None else self.apply_to(inner, item))
+            edited.append(item if inner is None else self._part(inner, item))
         return _joined(edited, is_map=is_map)
 
     def _record(self, record: Record, items: list[Any]) -> bytes:
@@ -123,7 +126,7 @@ class Editor:
             if part in edits.fill and (not is_array or key == len(values)):
                 values.setdefault(key, edits.fill[part])
             if key in values:
-                values[key] = self.apply_to(part, values[key])
+                values[key] = self._part(part, values[key])
         for key, part in reversed(fields):
             if key not in values:
                 continue
@@ -151,7 +154,7 @@ class Editor:
             return True
         default = self._edits.omit.get(part)
         # The default's own class may have gained parts.
-        return default is not None and _is_same(part, value, self.apply_to(part, default))
+        return default is not None and _is_same(part, value, self._part(part, default))
 
 
 def _in_declared_order(record: Record, keys: list[str], filled: set[str]) -> list[str]:

@@ -32,7 +32,14 @@ from mosaik.encoding.records import (
     is_model,
     is_record,
     private_fields_of,
+    renamed_member,
     retired_of,
+)
+from mosaik.encoding.stored_names import (
+    check_stored_names,
+    describe_collision,
+    inverted,
+    stored_names,
 )
 from mosaik.encoding.text_classes import text_classes_of
 from mosaik.encoding.wire_type import allows_extra, validated_class
@@ -93,6 +100,10 @@ def declared_by(types: Iterable[Any], retired_by: int = 0) -> Iterable[Any]:
 
 def require_storable(of: Any) -> None:
     """Raise `CodecError`, with the field's path and a remedy, unless a type's values can be saved."""
+    try:
+        check_stored_names(of)
+    except TypeError as error:
+        raise CodecError(str(error)) from error
     for path, part, cls in classes_within(of):
         if problem := _unstorable(part, cls):
             raise CodecError(f"at {path}: {problem}" if path else problem)
@@ -200,7 +211,7 @@ def has_identity(cls: Any) -> bool:
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
-    """The saved description of a class and of the parts of its values.
+    """The saved description of a class and of the parts of its values. All names are the stored ones.
 
     Attributes:
         name: The name of the class, or of the function for `is_factory`.
@@ -220,6 +231,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 
 class Layout(NamedTuple):
     """How to build a value from the parts that follow a header. The class may have changed since.
+
+    Fields and members of enums have their names in the code.
 
     Attributes:
         added: The fields that the saved parts lack, which get their defaults.
@@ -315,6 +328,16 @@ class Classes:
                 self.declared[cls] = None
                 self._headers, self._layouts = {}, {}
 
+    def retag(self, former: Mapping[str, str], written: Mapping[str, str]) -> None:
+        """Replace `former_tags` and `written_tags`, except for a tag that a declared class has again."""
+        taken = {class_tag(name_of(cls), "") for cls in self.declared}
+        # A tag that has only gained a module is the name of several classes.
+        self.former_tags = {
+            old: tag for old, tag in former.items() if old not in taken or tag.endswith(f":{old}")
+        }
+        self.written_tags = {tag: old for tag, old in written.items() if old in self.former_tags}
+        self._headers, self._layouts = {}, {}
+
     def is_current(self, encoded: bytes) -> bool:
         """Return True if a value that is read with this header is certain to be written as it was."""
         layout = self.layout(encoded)
@@ -336,7 +359,8 @@ class Classes:
             name, module = self.name(cls)
             fields = names if issubclass(cls, Enum) else _field_names(cls)
             fields = tuple(each for each in fields if each not in omitted)
-            encoded = _encode_header(Header(name, module, fields, names, has_identity(cls)))
+            header = Header(name, module, fields, names, has_identity(cls))
+            encoded = _encode_header(_translated(header, cls, to_stored=True))
             if self.layout(encoded).shape.cls is not cls:
                 raise UnsupportedValue(f"two classes are named {cls.__qualname__}; rename one")
             remember(self._headers, key, encoded)
@@ -391,6 +415,7 @@ class Classes:
         assert shape is not None
         if header.is_factory:
             return Layout(_Factory(shape.cls), ())
+        header = _translated(header, shape.cls, to_stored=False)
         names = tuple(map(sys.intern, header.names))
         if not is_record(shape.cls):
             return Layout(shape, names, header.has_identity)
@@ -411,6 +436,8 @@ class Classes:
     def _named(self, name: str) -> list[Any]:
         """Return the declared classes with a name. Only a generic model has its arguments in that."""
         exact = [cls for cls in self.declared if name_of(cls) == name]
+        if "[" in name:  # mosaik 0.11 ignored the tag of such a model.
+            exact = exact or [cls for cls in self.declared if cls.__name__ == name]
         return exact or [cls for cls in self.declared if name_of(cls) == name.partition("[")[0]]
 
     def find(self, header: Header) -> Any:
@@ -418,19 +445,33 @@ class Classes:
         found = self._named(header.name)
         wanted, goes_by_fields = set(header.fields), self.former_tags is None
         if goes_by_fields and wanted and not found:
-            found = [cls for cls in self.declared if wanted <= {*_field_names(cls)}]
+            found = [cls for cls in self.declared if wanted <= _stored_fields(cls)]
         if len(found) > 1:
             found = [cls for cls in found if _module_of(cls) == header.module] or found
         if len(found) > 1 and goes_by_fields:
-            found = [cls for cls in found if wanted <= {*_field_names(cls)}]
+            found = [cls for cls in found if wanted <= _stored_fields(cls)]
         if len(found) > 1 and goes_by_fields:
-            found = [cls for cls in found if wanted == {*_field_names(cls, since=1)}]
+            found = [cls for cls in found if wanted == _stored_fields(cls, since=1)]
         if len(found) != 1:
             raise UnsupportedValue(
                 f"the class {header.name[:100]} is not declared, or not only once. If it was "
                 "renamed, set its __tag__ to the old name"
             )
         return found[0]
+
+
+def _translated(header: Header, cls: Any, *, to_stored: bool) -> Header:
+    """Return a header with the stored names in place of those in the code, or the reverse."""
+    if not (stored := stored_names(cls)):
+        return header
+    renamed = stored if to_stored else inverted(stored)
+    fields = tuple(renamed_member(each, renamed) for each in header.fields)
+    names = tuple(renamed_member(each, renamed) for each in header.names)
+    # An attribute that is no field must not take the place of one.
+    taken = {*stored.values()} - {*stored} if to_stored else {*stored} - {*stored.values()}
+    for name in taken.intersection(header.names).difference(header.fields):
+        raise UnsupportedValue(describe_collision(cls, name))
+    return msgspec.structs.replace(header, fields=fields, names=names)
 
 
 def _retagged(name: str, module: str, tags: Mapping[str, str]) -> tuple[str, str]:
@@ -450,7 +491,10 @@ def remember(cache: dict[Any, Any], key: Any, value: Any) -> Any:
 
 
 def name_of(cls: Any) -> str:
-    """Return the name under which a declared class is saved."""
+    """Return the name under which a declared class is saved. `Box[int]` has the tag of `Box`."""
+    origin = is_model(cls) and cls.__pydantic_generic_metadata__["origin"]
+    if origin and "__tag__" in vars(origin):
+        return name_of(origin) + "".join(cls.__name__.partition("[")[1:])
     return str(vars(cls).get("__tag__", cls.__name__))
 
 
@@ -464,3 +508,7 @@ def _field_names(cls: Any, since: int = sys.maxsize) -> Names:
     if issubclass(cls, Enum):
         return tuple(cls.__members__)
     return tuple(it.name for it in fields_of(cls) if it.since <= since) if is_record(cls) else ()
+
+
+def _stored_fields(cls: Any, since: int = sys.maxsize) -> set[str]:
+    return {stored_names(cls).get(name, name) for name in _field_names(cls, since)}
