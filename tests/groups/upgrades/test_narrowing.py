@@ -103,6 +103,31 @@ def test_value_of_a_removed_member_stays_reserved() -> None:
     deploy(harness, *sizes("A B C"))
 
 
+def indexed_without_a_held_member() -> Harness:
+    index = attribute(
+        "by_cents: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]"
+    )
+    changes = field("plan: Plan = Plan.FREE"), index
+    harness = started("self.orders.update(a=Order(1, Plan.PRO), b=Order(2))", *changes)
+    deploy(harness, *changes, ("    PRO = (20, 10)\n", ""), rollout=True)
+    return harness
+
+
+def test_narrower_code_maintains_an_index() -> None:
+    harness = indexed_without_a_held_member()
+    run(harness, "self.orders['b'].cents = 0")
+    assert read(harness, "[*self.by_cents]") == "[(0, 'b'), (1, 'a')]"
+
+
+@pytest.mark.parametrize("statement", ["del self.orders['a']", "self.orders['a'] = Order(3)"])
+def test_narrower_code_removes_an_indexed_row_that_it_cannot_read(statement: str) -> None:
+    harness = indexed_without_a_held_member()
+    run(harness, statement)
+    harness.upgrade()
+    scan = read(harness, "sorted((it.cents, key) for key, it in self.orders.items())")
+    assert read(harness, "[*self.by_cents]") == scan
+
+
 def test_class_of_a_union_is_not_taken_for_renamed_by_another_place() -> None:
     def states(name: str) -> tuple[Edit, ...]:
         places = attribute(f"all: list[Order | {name}] = []"), attribute(f"it: list[{name}] = []")
