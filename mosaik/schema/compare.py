@@ -55,6 +55,7 @@ class Kind(Enum):
     ATTRIBUTE_REMOVED = auto()
     UNMARKED = auto()
     KEY_REPLACED = auto()
+    PRIVATE_REPLACED = auto()
     WIDENED = auto()
     NARROWED = auto()
     RETYPED = auto()
@@ -65,6 +66,7 @@ class Kind(Enum):
     ROOM_ADDED = auto()
     ROOM_REMOVED = auto()
     MEMBER_REPLACED = auto()
+    ENUM_REPLACED = auto()
     VALUE_CHANGED = auto()
     VALUE_RESERVED = auto()
     TAG_RESERVED = auto()
@@ -126,6 +128,20 @@ class _Comparison:
             if tag in after and after[tag].kind in (ClassKind.ENUM, ClassKind.FLAG):
                 members = before[tag].members if tag in before else {}
                 yield from self._members(tag, members, after[tag].members)
+        for gone in sorted(old.call_enums.keys() - after.keys()):
+            for fresh in sorted(after.keys() - before.keys()):
+                yield from self._renumbered(gone, fresh)
+
+    def _renumbered(self, gone: str, fresh: str) -> Iterator[Change]:
+        """A call holds only the values of an enum, so no place tells whether that was renamed."""
+        old, new = self._old.call_enums[gone].members, self._new.all_classes[fresh].members
+        holders = {each.value: name for name, each in new.items() if each.value}
+        for name in sorted(old.keys() & new.keys()):
+            if (value := old[name].value) != new[name].value and value in holders:
+                subject = f"member {self._old.label(gone, name)}"
+                yield Change(
+                    Kind.ENUM_REPLACED, subject, new=self._new.label(fresh, holders[value])
+                )
 
     def _name(self, name: str, attribute: Attribute) -> str:
         noun = "attribute" if attribute.index is None else "index"
@@ -225,7 +241,11 @@ class _Comparison:
                 yield Change(Kind.REMOVED, f"the base {base} of {subject}")
         if old.has_room != new.has_room:
             yield Change(Kind.ROOM_ADDED if new.has_room else Kind.ROOM_REMOVED, subject)
-        for name in sorted(set(new.private) - {*old.private, *old.fields}):
+        added = sorted(set(new.private) - {*old.private, *old.fields})
+        for name in sorted(set(old.private) - {*new.private, *new.fields}) if added else ():
+            private = f"private attribute {self._old.label(tag, name)}"
+            yield Change(Kind.PRIVATE_REPLACED, private, name, added[0])
+        for name in added:
             private = f"private attribute {self._new.label(tag, name)}"
             yield Change(Kind.FIELD_ADDED, private, new=name, field=(tag, name))
         yield from self._fields(tag, old, new)

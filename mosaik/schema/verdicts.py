@@ -75,14 +75,24 @@ _RULES: Final = {
     Kind.CLASS_REPLACED: _Rule(
         Verdict.NEEDS_MARK,
         "{subject} has lost the class {old} and gained {new}, but the stored state may hold {old}",
-        "If it was renamed, give the class `__tag__ = {old!r}`. Otherwise keep it in the union, and "
-        "remove it in a later release",
+        "If it was renamed, give the class `__tag__ = {old!r}`. If a new class has the same name, "
+        "give that one another tag. Otherwise keep it in the union, and remove it in a later release",
     ),
     Kind.MEMBER_REPLACED: _Rule(
         Verdict.NEEDS_MARK,
         "{subject} was removed or renamed, and {new} is new",
         'If it was renamed, keep its value and write `__stored_as__ = {{"{new}": "{old}"}}` in the '
         "enum. Otherwise keep it in this release, and give {new} a value of its own",
+    ),
+    Kind.PRIVATE_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} was removed or renamed, and {new} is new",
+        f"Declare both. If it was renamed, {_CONVERT}. The next release can drop {{old}}",
+    ),
+    Kind.ENUM_REPLACED: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} is gone, and calls that hold it could be read as {new}",
+        "If the enum was renamed, restore its values. Otherwise remove it in a later release",
     ),
     Kind.VALUE_CHANGED: _Rule(
         Verdict.NEEDS_MARK,

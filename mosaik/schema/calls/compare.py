@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
+from mosaik.encoding.wire_type import EXTRA_KEY
 from mosaik.schema.calls.members import is_decided_by_value, keeps_encoding, lost_members
 from mosaik.schema.calls.names import TASK_PREFIX, describe_call
 from mosaik.schema.calls.retired import deleted_items
@@ -91,7 +92,9 @@ class _Comparison:
     def _of_missing(self, name: str, part: Part, record: Record) -> Iterator[SchemaChange]:
         subject, line = self._name(part), f"`{name}: Annotated[TYPE, Retired()] = DEFAULT`"
         positions = [it.position for it in record.fields.values()]
-        if part.retired is None:
+        if name == EXTRA_KEY:
+            yield self._refused(part, "holds the extra fields of a model", "Keep extra='allow'")
+        elif part.retired is None:
             advice = (
                 f'If it was renamed, write `NEW_NAME: Annotated[TYPE, StoredAs("{name}")]`. To remove '
                 f"it, keep it as {line} until that is in force. If this is older code, deploy the "

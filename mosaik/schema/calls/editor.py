@@ -16,7 +16,7 @@ import msgspec
 from msgspec.msgpack import Ext, decode, encode
 
 from mosaik.encoding.canonical import container_header, split_encoded
-from mosaik.encoding.wire_type import TAG_FIELD, UNSET_FIELDS
+from mosaik.encoding.wire_type import EXTRA_KEY, TAG_FIELD, UNSET_FIELDS
 from mosaik.errors import CodecError
 from mosaik.schema.calls.members import has_text_form, kind_of_constant
 from mosaik.schema.calls.names import describe_call, name_in
@@ -53,6 +53,7 @@ class Edits(NamedTuple):
         pinned: The default of a retired part. Any other value raises `Lacking`.
         drop: The parts that are removed with any value.
         untagged: The parts whose record loses its tag.
+        declared: The parts that, if missing, take the value of a model's extra field with their name.
     """
 
     fill: Mapping[Part, bytes] = {}
@@ -64,6 +65,7 @@ class Edits(NamedTuple):
     pinned: Mapping[Part, bytes] = {}
     drop: Collection[Part] = ()
     untagged: Collection[Part] = ()
+    declared: Collection[Part] = ()
 
 
 class Editor:
@@ -120,6 +122,8 @@ class Editor:
         keys = range(len(items)) if is_array else map(decode, items[::2])
         values: dict[Any, Any] = dict(zip(keys, items if is_array else items[1::2], strict=True))
         fields = [(key, part) for key, part in record.keyed_fields if part in self._relevant]
+        if EXTRA_KEY in values:
+            _move_from_extra(values, [key for key, part in fields if part in edits.declared])
         given = {*values}
         # An array can only gain and lose its last item.
         for key, part in fields:
@@ -155,6 +159,13 @@ class Editor:
         default = self._edits.omit.get(part)
         # The default's own class may have gained parts.
         return default is not None and _is_same(part, value, self._part(part, default))
+
+
+def _move_from_extra(values: dict[Any, Any], names: list[Any]) -> None:
+    if missing := [name for name in names if name not in values]:
+        extra = decode(values[EXTRA_KEY], type=dict[str, msgspec.Raw])
+        values.update({name: extra.pop(name) for name in missing if name in extra})
+        values[EXTRA_KEY] = encode(extra)
 
 
 def _in_declared_order(record: Record, keys: list[str], filled: set[str]) -> list[str]:

@@ -309,6 +309,8 @@ class Classes:
         self.default_of: Callable[[Any, RecordField], Any] = lambda _, field: field.fixed_default()
         self.across_versions: Final = across_versions
         self.omitted: Final[dict[Any, dict[str, Any]]] = {}
+        #: Gets the value of each field that was saved as an extra field or another attribute. It may raise.
+        self.on_declared: Callable[[Any, RecordField, Any], None] = lambda *_: None
         self.former_tags: Mapping[str, str] | None = None
         self.written_tags: Mapping[str, str] = {}
         self._drop_factories = drop_factories
@@ -404,6 +406,7 @@ class Classes:
         if self.former_tags and header.module != ".":
             name, module = _retagged(header.name, header.module, self.former_tags)
             header = msgspec.structs.replace(header, name=name, module=module)
+        header = self._with_declared_name(header)
         # A new class may have the fields of an old one, as `Cancelled(job)` has those of `Done(job)`.
         is_known = header.module == "." or bool(self._named(header.name))
         if not is_known and header.name == "TzInfo" and not header.fields:
@@ -432,6 +435,15 @@ class Classes:
             shape, names, header.has_identity, added, removed, unset, is_foreign(shape, kept)
         )
         return layout._replace(private=private_fields_of(shape.cls))
+
+    def _with_declared_name(self, header: Header) -> Header:
+        """The tag "a:b" is either a `__tag__`, or the module and the name of a class that shares its name."""
+        if header.module and self._named(name := f"{header.module}:{header.name}"):
+            return msgspec.structs.replace(header, name=name, module="")
+        module, _, name = header.name.rpartition(":")
+        if module and module in map(_module_of, self._named(name)):
+            return msgspec.structs.replace(header, name=name, module=module)
+        return header
 
     def _named(self, name: str) -> list[Any]:
         """Return the declared classes with a name. Only a generic model has its arguments in that."""

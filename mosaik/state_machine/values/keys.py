@@ -146,7 +146,8 @@ def _other(key: Any) -> bytes:
     raise UnsupportedKey(
         f"{what} cannot be a key here. Use text, bytes, a number, a UUID, a date, an enum or a "
         "tuple of them. A Table also takes a datetime or a Decimal. A dict or set takes other keys "
-        "if its annotation names their class, or Any"
+        "if its annotation names their class, or Any. If it was stored before that, assign it its own "
+        "copy() once"
     )
 
 

@@ -451,7 +451,10 @@ class Reader:
             given = convert(shape, given, may_drop=classes.across_versions)
         defaults = unset_defaults(classes, layout)
         # An attribute or an extra field that has become a field keeps its value.
-        added = (each for each in layout.added if each.name not in given)
-        defaults |= {each.name: classes.default_of(shape.cls, each) for each in added}
+        for field in layout.added:
+            if field.name in given:
+                classes.on_declared(shape.cls, field, given[field.name])
+            else:
+                defaults[field.name] = classes.default_of(shape.cls, field)
         given |= {name: copy_value(each) for name, each in defaults.items()}
         return in_field_order(shape, given)

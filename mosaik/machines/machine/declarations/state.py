@@ -137,11 +137,8 @@ class DeclaredState:
         self.attributes: Final = dict(sorted(attributes.items()))
         self.indexes: Final = declare_indexes(self.attributes)
         # Every attribute has an entry, because an earlier default may have had a factory.
-        defaults = {name: each.default for name, each in self.attributes.items()}
-        dicts = {name for name, each in defaults.items() if isinstance(each, dict)}
         self.factories: Final = {
-            name: getattr(each, "default_factory", None) if name in dicts else None
-            for name, each in defaults.items()
+            name: _function_of(it.default) for name, it in self.attributes.items()
         }
         self.classes = Classes([each.of for each in attributes.values()], self._named_factories(()))
         self.tags: Final = {
@@ -187,6 +184,22 @@ class DeclaredState:
                 with suppress(TypeError):  # The comparison with the record reports it.
                     classes.omitted.setdefault(cls, {})[field.name] = defaults.of_field(cls, field)
         return _without_retired(classes, drops)
+
+
+def _function_of(default: Any) -> Any:
+    """Return the factory for the rows that name an attribute's function.
+
+    A class or None would be written back under its own name, and would then outlive a rollback.
+    """
+    has_factory = default.__class__ is defaultdict
+    factory: Any = default.default_factory if has_factory else None
+
+    def stand_in() -> Any:
+        if factory is None:
+            raise KeyError("the key is missing, and the attribute no longer declares a factory")
+        return factory()
+
+    return stand_in if factory is None or isinstance(factory, type) else factory
 
 
 def _without_retired(classes: Classes, version: int) -> Classes:

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from mosaik.encoding.codec import UnknownField
+from mosaik.encoding.wire_type import EXTRA_KEY
 from mosaik.errors import AdditionNotInForce, CodecError, VersionNotInForce
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.methods import Method
@@ -38,6 +39,7 @@ class CommandsInForce:
         self._version = version = record.version
         self._adapter: Adapter | None = None
         self._filler: Editor | None = None
+        self._from_extra: Editor | None = None
         #: They refuse a value for a retired part, and remove or refuse what only the record has.
         self._retired: Editor | None = None
         self._reducer: Editor | None = None
@@ -49,7 +51,14 @@ class CommandsInForce:
         if is_other or (schema and added) or retired_defaults(tree_of(schema)):
             self._adapter = Adapter(calls, version, schema, added)
             self._filler = self._editor(Edits(fill=self._other_defaults(self._adapter.implied)))
+            self._from_extra = self._editor(Edits(declared=self._added_beside_extra(self._adapter)))
             self._prepare_removals(schema)
+
+    def _added_beside_extra(self, adapter: Adapter) -> set[Part]:
+        """Return the fields that older callers and timers may pass as extra fields."""
+        records = tree_of(self._calls.schema(self._version)).records
+        models = (each for each in records if each.is_model and EXTRA_KEY in each.fields)
+        return {part for each in models for part in each.fields.values() if part in adapter.implied}
 
     def _prepare_removals(self, schema: dict[str, str]) -> None:
         calls, recorded = self._calls, tree_of(schema)
@@ -103,7 +112,7 @@ class CommandsInForce:
         definition = self._definition
         try:
             if self._adapter is not None:
-                call = _edited(call, self._filler, self._reducer)
+                call = _edited(call, self._from_extra, self._filler, self._reducer)
             command = self._decode(call)
             may_differ = type(command) in definition.converting_calls
             if may_differ and definition.command_codec.encode(command) != call:

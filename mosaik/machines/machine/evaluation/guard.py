@@ -1,9 +1,10 @@
 """`SchemaGuard`: keeps calls within what both this code and the schema in force allow; see `RowSchema`."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
+from mosaik.encoding.records import NEVER, RecordField, is_default
 from mosaik.errors import AdditionNotInForce, CodecError
 from mosaik.machines.machine.checks.difference import Difference, Head
 from mosaik.machines.machine.checks.misfits import Misfit
@@ -33,7 +34,9 @@ class SchemaGuard:
 
     def _require_readable(self, name: str, head: Head, access: Access, row: Row | None) -> None:
         if misfit := self._removed.find(name, head, row, access.header):
-            raise unreadable(self._attributes[name].where, misfit.text)
+            # Code that catches the error might go on as if the row were missing.
+            access.failure = unreadable(self._attributes[name].where, misfit.text)
+            raise access.failure
 
     def require_storable(self, changes: Iterable[Change], access: Access) -> None:
         """Raise an error if the changes store what the schema in force lacks."""
@@ -73,6 +76,19 @@ class SchemaGuard:
                 for _, keys, values in leaves:
                     access.check()
                     yield from ((new, head, row) for row in zip(keys, values, strict=True))
+
+
+def require_not_omitted(
+    omitted: Mapping[Any, Mapping[str, Any]], cls: Any, field: RecordField, value: Any
+) -> None:
+    """Refuse a stored attribute that saving would leave out, as the default of a pending field."""
+    defaults = omitted.get(cls, {})
+    if (
+        field.retired == NEVER
+        and field.name in defaults
+        and is_default(value, defaults[field.name])
+    ):
+        raise AdditionNotInForce.of(f"it uses a stored value as {cls.__name__}.{field.name}")
 
 
 def unreadable(where: str, what: str) -> CodecError:

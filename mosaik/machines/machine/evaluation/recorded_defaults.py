@@ -1,7 +1,7 @@
 """Converts between `Defaults` and the `EncodedDefaults` of a record.
 
 The default of something that is not in force may stem from a release that was rolled back. If this code gives
-that name another type, it means another thing, and the default does not count.
+that name another type or container, it means another thing, and the default does not count.
 """
 
 from contextlib import suppress
@@ -12,6 +12,7 @@ from mosaik.encoding.records import NEVER, RecordField, retired_of
 from mosaik.errors import CodecError
 from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.defaults import Defaults
+from mosaik.machines.machine.declarations.describe import options_of
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.effects import (
@@ -98,9 +99,16 @@ class _DefaultsReader:
         misfit = self._checks[is_in_force].find_in_rows(name, rows, lambda: None)
         if is_in_force or not (misfit or retired_of(self._state.attributes[name].of) < NEVER):
             with suppress(CodecError):
-                self._attributes[name] = copy_value(_open(workspace, rows).get(name))
+                default = copy_value(_open(workspace, rows).get(name))
+                if is_in_force or not self._has_other_options(name, default):
+                    self._attributes[name] = default
         if is_in_force and (misfit or name not in self._attributes):
             self._unfit.add(name)
+
+    def _has_other_options(self, name: str, default: Any) -> bool:
+        """The schema would get this code's options, and nothing would ever convert the container."""
+        declared, found = self._schema.code.attributes[name].options, options_of(self._state, default)
+        return bool(declared and found and declared != found)
 
 
 def _open(workspace: Workspace, rows: Rows) -> Transaction:

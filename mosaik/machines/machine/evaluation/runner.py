@@ -488,12 +488,15 @@ class Runner:
         try:
             result = copy_value(run(self._machine, query))
         except Rejected as rejection:
+            transaction.access.require_sound_verdict(rejection)
             refusal = detach(rejection)
         except TypeError as error:
             add_remedy(error)
             raise
         else:
             check()
+            if transaction.access.failure is not None:
+                raise transaction.access.failure
             if self.on_modified is not None and (names := transaction.modified()):
                 self.on_modified(query, names)
             return result

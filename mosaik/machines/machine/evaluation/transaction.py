@@ -300,6 +300,10 @@ class Transaction:
     def modified(self) -> list[str]:
         """Return the attributes whose values a query modified. Reading a `defaultdict` may do that."""
         names = {change[1] for change in self.changes()} & self._values.keys()
+        # An empty view loses its head if a release has made that the default.
+        names -= {
+            name for name, it in self._values.items() if isinstance(it, ContainerView) and not it
+        }
         attributes = (self._workspace.attributes[name] for name in names)
         return sorted(each.label for each in attributes if not _may_fill(each))
 

@@ -33,7 +33,7 @@ from mosaik.machines.machine.views.access import Access
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import preview
 from mosaik.state_machine.values.classes import Layout
-from mosaik.state_machine.values.shapes import UnsupportedValue
+from mosaik.state_machine.values.shapes import EXTRA, UnsupportedValue
 
 
 class Transition:
@@ -140,11 +140,16 @@ class Transition:
             for it in self._old.with_marks(0, self._old.code).fields()
             if it.field.retired <= drops
         }
+        in_force = retired & {it.key for it in self._old.fields() if it.is_in_force}
         stale: list[bytes] = []
         for name, layout in self._layouts():
             cls = layout.shape.cls
             lacking = {(cls, each.name) for each in layout.added}
-            has_retired = any(key[0] is cls for key in retired - lacking)
+            # Before a field was declared, it may have been stored as an attribute or an extra field.
+            undeclared = {
+                key for key in in_force if key[1] in layout.names or EXTRA in layout.names
+            }
+            has_retired = any(key[0] is cls for key in (retired - lacking) | undeclared)
             if layout.removed or has_retired or lacking & unrecorded:
                 stale.append(name)
         return stale

@@ -2,6 +2,7 @@
 
 import logging
 from collections import Counter, OrderedDict, defaultdict, deque
+from functools import partial
 from typing import Any, Final
 
 from mosaik.machines.machine.cells import (
@@ -10,7 +11,7 @@ from mosaik.machines.machine.cells import (
 from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState
-from mosaik.machines.machine.evaluation.guard import SchemaGuard, unreadable
+from mosaik.machines.machine.evaluation.guard import SchemaGuard, require_not_omitted, unreadable
 from mosaik.machines.machine.evaluation.pending_defaults import marks_by_attribute
 from mosaik.machines.machine.indexes.recorded import undeclared_indexes
 from mosaik.machines.machine.rows.collection import Cell
@@ -76,6 +77,8 @@ class Workspace:
         tables = {name: Attribute(it.where, Table, {}) for name, it in self.redefined.items()}
         self.attributes: Final = tables | state.attributes_with(defaults)
         self.classes: Final = state.classes_for(schema, defaults, drops)
+        if checks_reads and checks_writes:
+            self.classes.on_declared = partial(require_not_omitted, self.classes.omitted)
         self.codec: Final = CellCodec(self.classes)
         self._unreadable: Final = defaults.unfit - defaults.attributes.keys()
         guard = SchemaGuard(state, schema) if schema and schema.stored != schema.code else None

@@ -105,7 +105,7 @@ class ContainerView:
     _elements: Elements
 
     def __new__(cls, *arguments: Any, **named: Any) -> Any:
-        if not arguments or type(arguments[0]) is not Elements:
+        if not arguments or not isinstance(arguments[0], Elements):
             return cls.stands_for(*arguments, **named)
         return view_of(cls, arguments[0])
 

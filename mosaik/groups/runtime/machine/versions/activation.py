@@ -38,7 +38,14 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import View
 from mosaik.encoding.codec import Codec
-from mosaik.errors import ApplyError, CodecError, FrameTooLarge, Rejected, VersionNotInForce
+from mosaik.errors import (
+    ApplyError,
+    CodecError,
+    DuplicateKey,
+    FrameTooLarge,
+    Rejected,
+    VersionNotInForce,
+)
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.versions import PROTOCOL_0_12
@@ -52,8 +59,10 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, with_protocol
 from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.schema.calls.tags import unknown_tags
 from mosaik.schema.change import RowDoesNotFit, SchemaChange, Verdict, describe_refusals
-from mosaik.schema.recorded import is_typed, structure_of
+from mosaik.schema.recorded import is_typed, read_record, structure_of
+from mosaik.state_machine.protocol.calls import preview
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
 
@@ -218,7 +227,11 @@ class Activation:
             return code.successor(None, version)
         # If none fits, this node stops. Its own record of that version would not limit what it stores.
         fitting = [each for each in candidates if not describe_refusals(code.compare(each))]
-        return max(fitting or candidates, key=lambda each: _count_additions(code.compare(each)))
+        calls = dict(code.schemas[version - 1])
+        return max(
+            fitting or candidates,
+            key=lambda it: (_count_additions(code.compare(it)), _rank_unmarked(it, calls)),
+        )
 
     def _status(self) -> tuple[bytes, int]:
         """Return the cluster id, if its log confirms this node's schema, and the version in force."""
@@ -449,6 +462,9 @@ class Activation:
         kind = type(cause := error.__cause__).__name__
         if isinstance(cause, RowDoesNotFit):
             kind += f": {cause}"
+        elif isinstance(cause, DuplicateKey) and cause.keys:  # Its message quotes a value.
+            keys = " and ".join(map(preview, cause.keys))
+            kind += f": the rows {keys} are equal in the unique index {cause.index}"
         failure = MigrationFailure(proposal.record.version, kind, str(error)[:_MAX_REASON])
         self._failure = failure, proposal
         message = "%s: %s. Version %d stays in force. Deploy a fix, or call upgrade() to try again"
@@ -476,6 +492,13 @@ class Activation:
     def _on_refused(self) -> None:
         self._proposal = None  # It was not appended, so allow another proposal.
         self._was_refused = True
+
+
+def _rank_unmarked(record: MachineRecord, calls: dict[str, str]) -> tuple[int, bool]:
+    """Rank a record higher if it lacks tags of these calls, or retires nothing. Older code may need that."""
+    schema = read_record(record).schema
+    retires_nothing = schema is None or schema == schema.without_retired()
+    return len(unknown_tags(calls, dict(record.schema))), retires_nothing
 
 
 def _count_additions(changes: list[SchemaChange]) -> tuple[int, int]:
