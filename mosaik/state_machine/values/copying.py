@@ -8,7 +8,8 @@ kind of class. `mosaik.state_machine.values.result_codec` encodes rejections wit
 from collections.abc import Iterable, Iterator, MappingView, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from types import MappingProxyType
+from functools import partial
+from types import MappingProxyType, MethodType
 from typing import Any, Final, get_type_hints
 
 from mosaik.errors import ERROR_RESULTS, CodecError, CommandFailed, ErrorResult, Rejected
@@ -99,7 +100,8 @@ def _copy_other(value: Any) -> Any:
         raise TypeError(
             "an iterator, such as that of Table.range(), cannot be copied; wrap it in list()"
         )
-    return deepcopy(value)
+    # Like a function, these may be the factory of a `defaultdict`, which is known by its identity.
+    return items if isinstance(value, partial | MethodType) else deepcopy(value)
 
 
 def detach(rejection: ErrorResult) -> ErrorResult:

@@ -89,6 +89,15 @@ def test_model_in_a_command_is_told_to_keep_its_extra_fields() -> None:
         deploy(harness, PUT_ORDER)
 
 
+@pytest.mark.parametrize("factory", ["functools.partial(int, 5)", "Start.five"])
+def test_factory_may_become_a_partial_or_a_method(factory: str) -> None:
+    harness = started("pass", attribute("it: dict[str, int] = defaultdict(lambda: 5)"))
+    names = declared("import functools\nclass Start: five = classmethod(lambda cls: 5)")
+    deploy(harness, names, attribute(f"it: dict[str, int] = defaultdict({factory})"))
+    run(harness, "self.it['a'] += 1")
+    assert read(harness, "self.it['a']") == "6"
+
+
 def test_query_of_an_empty_container_whose_type_has_changed_is_not_reported() -> None:
     harness = started("pass", attribute("it: list[str] = []"))
     union = attribute("it: list[str] | deque[str] = deque()")

@@ -107,7 +107,10 @@ class _DefaultsReader:
 
     def _has_other_options(self, name: str, default: Any) -> bool:
         """The schema would get this code's options, and nothing would ever convert the container."""
-        declared, found = self._schema.code.attributes[name].options, options_of(self._state, default)
+        declared, found = (
+            self._schema.code.attributes[name].options,
+            options_of(self._state, default),
+        )
         return bool(declared and found and declared != found)
 
 
