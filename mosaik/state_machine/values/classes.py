@@ -310,7 +310,9 @@ class Classes:
         self.across_versions: Final = across_versions
         self.omitted: Final[dict[Any, dict[str, Any]]] = {}
         #: Gets the value of each field that was saved as an extra field or another attribute. It may raise.
-        self.on_declared: Callable[[Any, RecordField, Any], None] = lambda *_: None
+        self.on_declared: Callable[[Any, RecordField, Any], None] = lambda _cls, _field, _value: (
+            None
+        )
         self.former_tags: Mapping[str, str] | None = None
         self.written_tags: Mapping[str, str] = {}
         self._drop_factories = drop_factories

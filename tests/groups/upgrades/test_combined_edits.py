@@ -5,6 +5,7 @@ import pytest
 from mosaik.errors import CodecError, ConfigError, VersionNotInForce
 from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.test_additions import run as run_on
 from tests.groups.upgrades.test_class_names import status
 from tests.groups.upgrades.test_defaults import read, run
 from tests.groups.upgrades.test_indexes import TWINS, migration
@@ -200,4 +201,4 @@ async def test_group_starts_from_code_with_and_without_a_mark(
         node.start((new if at == marked else old)(), bootstrap_expect=2, election_timeout=1.0)
     for node in members:
         await node.group.when().online()
-        await node.group.execute(type(node.machine).run("self.orders['a'] = Order(1)"))
+        await run_on(node, "self.orders['a'] = Order(1)")
