@@ -23,7 +23,8 @@ from urllib.parse import unquote
 from msgspec.structs import replace
 
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.compare import key_classes
+from mosaik.schema.change import SchemaChange, needs_mark
+from mosaik.schema.compare import Change, Kind, key_classes
 from mosaik.schema.contents import EncodedDefaults, Recorded
 from mosaik.schema.history import History
 from mosaik.schema.model import (
@@ -65,6 +66,7 @@ BARRIER: Final = ((_ROWS, "[]"), (f"{_ROWS}:<this data needs mosaik 0.12>", "{}"
 _FINGERPRINT: Final = re.compile(r"[0-9a-f]{16}|")
 _SYNONYMS: Final[dict[str, str]] = {
     "NoneType": "None",
+    "Cursor": "record",
     VARIADIC_TUPLE: "tuple",
     ClassKind.FLAG: "enum",
     **dict.fromkeys((*DICT_KINDS, ClassKind.TYPED_DICT), "dict"),
@@ -99,8 +101,20 @@ def lift(record: MachineRecord, code: StateSchema) -> Recorded:
     contents = Recorded(defaults=defaults, revision=int(items.get(_REVISION, 0)))
     if _ROWS not in items:
         return contents
-    lifter = _Lifter(items, code)
+    lifter = _Lifter(items, code, record.version)
     return replace(contents, schema=lifter.schema(), history=lifter.history())
+
+
+def refuse_lost_class(change: Change) -> SchemaChange | None:
+    """Word the refusal of a class that has replaced one which a flat record does not name."""
+    if change.kind is not Kind.RETYPED or change.old not in ("record", "enum"):
+        return None
+    refusal = needs_mark(
+        f"{change.subject} has {change.new} in place of a class that mosaik 0.11 has recorded",
+        'If it was renamed, give it `__tag__ = "OLD_NAME"`. Otherwise upgrade mosaik with the earlier '
+        "classes first",
+    )
+    return refusal._replace(subject=change.subject)
 
 
 def with_defaults(record: MachineRecord, defaults: EncodedDefaults) -> MachineRecord:
@@ -153,7 +167,7 @@ def _classes(items: dict[str, str]) -> dict[str, dict[str, str]]:
 class _Lifter:
     """Follows the types of the code along the recorded paths, such as ``orders[value](Shipped).at``."""
 
-    def __init__(self, items: dict[str, str], code: StateSchema) -> None:
+    def __init__(self, items: dict[str, str], code: StateSchema, version: int) -> None:
         self._items = items
         self._code = code
         self._forms = {
@@ -162,7 +176,7 @@ class _Lifter:
             if path.startswith(_FORM)
         }
         self._classes = {tag: self._class(tag, parts) for tag, parts in _classes(items).items()}
-        for tag, cls in code.without_retired().classes.items():
+        for tag, cls in code.without_retired(version).classes.items():
             if cls.kind is ClassKind.TYPED_DICT:  # Those were not listed.
                 self._classes.setdefault(tag, replace(cls, fields=dict(cls.fields)))
 
@@ -181,9 +195,14 @@ class _Lifter:
     def _class(self, tag: str, parts: dict[str, str]) -> Class:
         own = self._code.classes.get(tag, Class(ClassKind.RECORD))
         has_values = not all(map(_FINGERPRINT.fullmatch, parts.values()))
-        if has_values or (own.members and all(parts.values())):
+        has_numbers = any(
+            self._kinds(f"{_ENUM_NUMBER}{tag}.{name}") == [it] for name, it in parts.items()
+        )
+        if has_values or has_numbers or (own.members and all(parts.values())):
+            # A value that is no scalar is listed as the name of the first member that has it.
             members = {
-                name: Member("" if it in (name, "None") else it) for name, it in parts.items()
+                name: Member("" if it in parts or it == "None" else it)
+                for name, it in parts.items()
             }
             return replace(own if own.members else Class(ClassKind.ENUM), members=members)
         if own.kind is not ClassKind.RECORD and parts:
@@ -192,7 +211,8 @@ class _Lifter:
         return replace(
             own,
             fields={name: Field(own.fields.get(name, Field()).type) for name in parts},
-            has_room=bool(form) or (own.has_room and not (own.private or own.has_extra)),
+            has_room=bool(form and own.kind is ClassKind.RECORD)
+            or (own.has_room and not (own.private or own.has_extra)),
             has_extra="+extra" in form,
             private=[name for name in own.private if name in form],
         )
@@ -246,7 +266,11 @@ class _Lifter:
             it for it in own if self._kind(it) not in added and tag_of(it) in ("", *self._classes)
         ]
         removed = (kinds & _COMPARABLE) - set(map(self._kind, kept))
-        return union_of([*(self._within(each, path) for each in kept), *removed] or kinds)
+        # The items of `list[A] | set[B]` share a path, so it describes neither.
+        steps = [step for each in kept if isinstance(each, Container) for step in steps_of(each)]
+        if len(steps) == len(set(steps)):
+            kept = [self._within(each, path) for each in kept]
+        return union_of([*kept, *removed] or kinds)
 
     def _within(self, each: Alternative, path: str) -> Alternative:
         if isinstance(each, Container):

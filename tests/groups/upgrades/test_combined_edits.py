@@ -192,6 +192,7 @@ MARKS = {
 
 @pytest.mark.parametrize("mark", MARKS)
 @pytest.mark.parametrize("marked", [0, 1])
+@pytest.mark.timeout(60)
 async def test_group_starts_from_code_with_and_without_a_mark(
     nodes: Nodes, mark: str, marked: int
 ) -> None:

@@ -43,6 +43,7 @@ from mosaik.schema.change import (
 )
 from mosaik.schema.compare import compare
 from mosaik.schema.contents import Recorded
+from mosaik.schema.flat import refuse_lost_class
 from mosaik.schema.recorded import (
     has_rows,
     is_pinned,
@@ -53,7 +54,7 @@ from mosaik.schema.recorded import (
 )
 from mosaik.schema.verdicts import judge
 
-_CONVERSION: Final = "the schema format of mosaik 0.12"
+_CONVERSION: Final = "the schema format of mosaik 0.12, which 0.11 cannot read"
 _MALFORMED: Final = (
     AttributeError,
     DecodeError,
@@ -155,7 +156,7 @@ class RowsCode(MachineCode):
         old = schema.stored if recorded.schema is None else recorded.schema.without_retired()
         flaw = partial(default_flaw, state, schema)
         differences = compare(self._name, old, own, recorded.history, version)
-        changes = [judge(each, version, flaw) for each in differences]
+        changes = [refuse_lost_class(each) or judge(each, version, flaw) for each in differences]
         if not is_typed(record):
             changes += [addition(_CONVERSION), *edited_fingerprints(state, schema, record)]
         return [*changes, *edited_defaults(state, schema)]
@@ -169,6 +170,9 @@ class RowsCode(MachineCode):
             return []
         defaults = call_defaults(calls.union, version, own.keys() - recorded.keys())
         return compare_calls(self._name, recorded, own, defaults, in_force)
+
+    def stored_attributes(self) -> list[str]:
+        return sorted(name for name in self._runner.rows.heads if not name.startswith("@"))
 
     def require_state(self, record: MachineRecord) -> None:
         stored, own = self._definition.row_schema(record).stored, self._definition.state.attributes
