@@ -56,8 +56,9 @@ from mosaik.groups.runtime.port import CorePort
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.machine_record import MachineRecord, machine_record_codec, with_protocol
 from mosaik.primitives.session_header import SessionOp, unwrap
+from mosaik.schema.calls.tags import unknown_tags
 from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
-from mosaik.schema.recorded import is_typed, structure_of
+from mosaik.schema.recorded import is_typed, read_record, structure_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
 
@@ -219,7 +220,11 @@ class Activation:
             return code.successor(None, version)
         # If none fits, this node stops. Its own record of that version would not limit what it stores.
         fitting = [each for each in candidates if not describe_refusals(code.compare(each))]
-        return max(fitting or candidates, key=lambda each: _count_additions(code.compare(each)))
+        calls = dict(code.schemas[version - 1])
+        return max(
+            fitting or candidates,
+            key=lambda it: (_count_additions(code.compare(it)), _rank_unmarked(it, calls)),
+        )
 
     def _status(self) -> tuple[bytes, int]:
         """Return the cluster id, if its log confirms this node's schema, and the version in force."""
@@ -478,6 +483,13 @@ class Activation:
     def _on_refused(self) -> None:
         self._proposal = None  # It was not appended, so allow another proposal.
         self._was_refused = True
+
+
+def _rank_unmarked(record: MachineRecord, calls: dict[str, str]) -> tuple[int, bool]:
+    """Rank a record higher if it lacks tags of these calls, or retires nothing. Older code may need that."""
+    schema = read_record(record).schema
+    retires_nothing = schema is None or schema == schema.without_retired()
+    return len(unknown_tags(calls, dict(record.schema))), retires_nothing
 
 
 def _count_additions(changes: list[SchemaChange]) -> tuple[int, int]:
