@@ -57,9 +57,8 @@ def version(number: int) -> Edit:
     return 'name="shop"', f'name="shop", version={number}'
 
 
-def release(*edits: Edit) -> Any:
+def release(*edits: Edit, source: str = SOURCE) -> Any:
     """Return the machine's class after some replacements."""
-    source = SOURCE
     for old, new in edits:
         assert old in source
         source = source.replace(old, new)

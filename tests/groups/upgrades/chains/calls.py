@@ -6,13 +6,20 @@ from typing import Any, Final
 
 from tests.groups.upgrades.chains.application import Application
 from tests.groups.upgrades.chains.edits import draw_value
-from tests.groups.upgrades.chains.model import Call, Model, mentions
+from tests.groups.upgrades.chains.model import NEVER, Call, Model, mentions
 from tests.groups.upgrades.chains.release import Plain, Release, Slot, type_of
 
 #: The delays of the timers that fire, in seconds.
 DELAYS: Final = (2, 15, 30)
-#: The delay of a timer that only holds its command, in seconds.
-NEVER: Final = 1_000_000
+_WEIGHTS: Final = {
+    "store": 2,
+    "change": 1,
+    "assign": 2,
+    "typed": 2,
+    "later": 1,
+    "credit": 1,
+    "remember": 1,
+}
 
 
 def draw_call(
@@ -25,7 +32,7 @@ def draw_call(
 
     def value(slot: Slot) -> Plain:
         drawn = draw_value(rng, code, slot.types)
-        return record("Address") if type_of(drawn) == "Address" else drawn
+        return record(drawn["@"]) if type_of(drawn) in code.records else drawn
 
     def some(slots: list[Slot]) -> dict[str, Plain]:
         chosen = [it for it in slots if it.style == "required" or rng.random() < 0.5]
@@ -40,7 +47,11 @@ def draw_call(
     def record(role: str) -> Plain:
         return {"@": role} | some(code.records[role].fields)
 
-    kind = rng.choice(("store", "store", "change", "assign", "assign", "typed", "typed", "later"))
+    kind = rng.choices([*_WEIGHTS], [*_WEIGHTS.values()])[0]
+    if kind == "remember":
+        return Call(tag, kind)
+    if kind == "credit":
+        return Call(tag, kind, values=some(code.key))
     if kind == "assign":
         return Call(tag, kind, values=one(code.attributes))
     if kind == "change" and model.orders:
@@ -67,6 +78,10 @@ def encode(call: Call, application: Application, model: Model) -> Any:
             ((name, value),) = values.items()
             key = [call.target] if call.command == "change" else []
             return build(call.tag, *key, name, json.dumps(value), uses)
+        case "credit":
+            return build(call.tag, json.dumps(values), uses)
+        case "remember":
+            return build(call.tag)
         case "later":
             return build(call.tag, call.target, call.after, json.dumps(values), uses)
         case "forget":

@@ -3,16 +3,19 @@
 Theory of operation
 -------------------
 The members run in the simulator's world, so a seed repeats a chain exactly. Each release is first given to
-``mosaik schema check``, with the dump of the deployed one. Then it is deployed, whatever the verdict:
+``mosaik schema check``, with the dump of the one in force. Then it is deployed, whatever the verdict:
 
-* A member must refuse it if and only if `check` does, or warns of a command that a timer holds.
-* Until every member has it, the previous release must start again.
-* Once it is recorded, a member must refuse the previous release if and only if `check` said that it ends the
-  way back, or a timer holds a command that it added.
+* `check` and the members must refuse it if and only if `rules` does. A member also refuses code that lacks
+  the command of a timer or an attribute with data, or that reuses the value of an enum member.
+* Until every member has it, a canary may lead, be rolled back, run beside another branch, or get a corrected
+  release. A member may be down meanwhile, and miss the release. No member whose code was accepted may stop.
+* If it has a narrower type than some stored value, it must not be recorded, and is rolled back.
+* Once it is recorded, the previous release or a hotfix of that is deployed, under the same rules.
 
 Commands run between all of these steps, through any member or an old client. Only one is outstanding, and it
 is repeated with its idempotency key until its outcome is known, so the `Model` needs no search for an order.
-A result names the release that ran the command. Every read must equal the model.
+A result names the release that ran the command. Every read must equal the model. Only code that is
+too narrow for the data may fail instead.
 
 Nobody can tell at which moment a release is recorded. So the chain keeps two bounds on the features in force.
 A command that needs more than the upper one must be refused, and one within the lower one must succeed.
@@ -33,10 +36,11 @@ from mosaik.errors import (
 )
 from tests.coordination.cluster import Cluster
 from tests.groups.upgrades.chains.application import Application
-from tests.groups.upgrades.chains.calls import NEVER, draw_call, encode
+from tests.groups.upgrades.chains.calls import draw_call, encode
 from tests.groups.upgrades.chains.members import Caller, Member, OldClient, three_members
-from tests.groups.upgrades.chains.model import FIXED_COMMANDS, Call, mentions
+from tests.groups.upgrades.chains.model import FIXED_COMMANDS, NEVER, Call, mentions
 from tests.groups.upgrades.chains.project import Project, developing
+from tests.groups.upgrades.chains.rules import may_stay_pending
 
 _ATTEMPTS: Final = 30
 _TIMEOUT: Final = 5
@@ -70,7 +74,6 @@ class Chain:
         self._members = members
         #: The release that every member had last, and the one that is being rolled out.
         self._old = self._new = members[0].application
-        self._is_in_force = True
         self._surely_in_force = self._maybe_in_force = self._old.features
         self._client: OldClient | None = None
         self._acknowledged: list[tuple[Call, str]] = []
@@ -78,7 +81,7 @@ class Chain:
 
     def run(self, releases: int) -> None:
         self._await_members()
-        self._serve(8)
+        self._serve(12)
         for _ in range(releases):
             self._release()
         self._finish()
@@ -90,21 +93,42 @@ class Chain:
 
     def _release(self) -> None:
         """Edit the deployed release, and try to roll the result out."""
-        old = self._old
-        new, prediction = self._project.edit(old, is_in_force=self._is_in_force)
-        if prediction.is_refused:
-            self._require_refusal(new, "refused release")
+        rng, project, old = self._rng, self._project, self._old
+        if not self._attempt(project.edit(old), has_detours=True):
             return
-        self._new = new
-        if held := self._hold_commands(old, lacking=new):
-            assert held <= prediction.removed_commands, "check does not warn of the timer"
-            self._require_refusal(new, "release refused for a timer")
-        self._drop_timers(lacking=new)
-        if self._roll_out():
-            self._after_rollout(ends_rollback=prediction.ends_rollback)
+        new = self._old
+        if rng.random() < 0.35:
+            self._note("hotfix from an older branch")
+            self._attempt(project.branch(old, new))
+        elif rng.random() < 0.7 and self._attempt(old):
+            self._note("rollback after recording")
+            if rng.random() < 0.5:
+                self._attempt(new)
+
+    def _attempt(self, new: Application, *, has_detours: bool = False) -> bool:
+        """Return True if a release, or its correction, has come into force. All members end with one code."""
+        if self._admit(new):
+            self._new = new
+            if not has_detours or self._take_detour():
+                self._roll_out(may_wait=has_detours)
+        has_succeeded = self._old is not self._new and self._new is self._project.in_force
         self._old = self._new = self._members[0].application
         self._refused.clear()
         self.close_client()
+        return has_succeeded
+
+    def _admit(self, new: Application) -> bool:
+        """Require the refusals that are due, and return True if members must accept the release now."""
+        prediction = self._project.predict(new)
+        if prediction.must_refuse:
+            self._require_refusal(new, "refused release")
+        if prediction.may_refuse:
+            return False
+        if self._new is self._old and (held := self._hold_commands(self._old, lacking=new)):
+            assert held <= prediction.removed_commands, "check does not warn of the timer"
+            self._require_refusal(new, "release refused for a timer")
+        self._drop_timers(lacking=new)
+        return True
 
     def _finish(self) -> None:
         """Let the timers fire, and read the state from the disks."""
@@ -120,52 +144,94 @@ class Chain:
             for member in self._members
         )
 
-    def _roll_out(self) -> bool:
-        """Deploy the new release. Return False if it was abandoned before every member had it."""
+    def _take_detour(self) -> bool:
+        """Perhaps try the new release on some members first. Return False if it is abandoned."""
         rng = self._rng
-        while rng.random() < 0.3:
-            some = rng.sample(self._members, rng.choice((1, 2)))
-            self._deploy_to(some, self._new)
-            self._drop_timers(lacking=self._old)
-            self._deploy_to(some, self._old)
-            self._note("rollback halfway")
-            if rng.random() < 0.4:
-                self._note("abandoned release")
-                return False
-        *others, last = rng.sample(self._members, 3)
-        self._deploy_to(others, self._new)
-        self._deploy(last, self._new)
-        if self._new.release.auto_upgrade and rng.random() < 0.6:
-            self._kill_around_record()
+        detour = rng.choice((None, None, self._roll_back, self._run_rival, self._miss_release))
+        if detour is None:
+            return True
+        canary = self._any_member()
+        self._deploy(canary, self._new)
         self._await_members()
-        self._serve(2)
+        self._note("canary leads")
+        self._lead(canary)
+        self._serve(5)
+        detour()
+        if rng.random() < 0.2:
+            self._note("abandoned release")
+            self._deploy_to(self._lacking(self._old), self._old)
+            return False
         return True
 
-    def _after_rollout(self, *, ends_rollback: bool) -> None:
+    def _lacking(self, application: Application) -> list[Member]:
+        """Return the members that have other code, in a random order."""
+        members = [each for each in self._members if each.application is not application]
+        return self._rng.sample(members, len(members))
+
+    def _roll_back(self) -> None:
+        self._deploy_to(self._lacking(self._new)[: self._rng.randrange(2)], self._new)
+        self._deploy_to(self._lacking(self._old), self._old)
+        self._note("rollback halfway")
+        if self._rng.random() < 0.7:
+            self._correct()
+
+    def _correct(self) -> None:
+        corrected = self._project.correct(self._new, self._old)
+        if not self._project.predict(corrected).may_refuse:
+            self._note("corrected release")
+            self._new = corrected
+
+    def _run_rival(self) -> None:
+        rival = self._project.branch(self._old, self._new)
+        if self._admit(rival):
+            self._note("two branches at once")
+            self._deploy_to(self._lacking(self._new)[:1], rival)
+
+    def _miss_release(self) -> None:
+        """Let two members serve with the new release, and the third return with the one after it."""
+        second, absent = self._lacking(self._new)
+        self._deploy_to([second], self._new)
+        self._note("member misses a release", absent.name)
+        self._kill(absent)
+        self._members.remove(absent)
+        self._serve(8)
+        self._members.append(absent)
+        missed = self._new
+        self._correct()
+        self._deploy_to([absent], self._old if self._new is missed else self._new)
+
+    def _roll_out(self, *, may_wait: bool) -> None:
         rng, old, new = self._rng, self._old, self._new
-        is_same_version = new.release.version == old.release.version
-        self._is_in_force = False
-        if not new.release.auto_upgrade and is_same_version and rng.random() < 0.5:
-            self._note("release left pending")
-            self._serve(6)
-            return
+        *others, last = self._lacking(new)
+        self._deploy_to(others, new)
+        may_be_blocked = self._project.may_be_blocked(new)
+        self._deploy(last, new)
+        if new.release.auto_upgrade and rng.random() < 0.6:
+            self._kill_around_record()
+        self._await_members()
+        if may_be_blocked:
+            if self._is_blocked():
+                self._deploy_to(self._lacking(old), old)
+                return
+        else:
+            self._serve(2)
+            may_wait &= not new.release.auto_upgrade and may_stay_pending(old.release, new.release)
+            if may_wait and rng.random() < 0.5:
+                self._note("release left pending")
+                self._serve(6)
+                return
         self._put_in_force(new)
         self._repeat_refused()
         self._serve(6)
-        if rng.random() < 0.3:
-            return
-        if ends_rollback:
-            self._require_refusal(old, "rollback refused")
-            return
-        if self._hold_commands(new, lacking=old):
-            self._require_refusal(old, "rollback refused for a timer")
-        self._drop_timers(lacking=old)
-        self._deploy_to(rng.sample(self._members, 3), old)
-        self._put_in_force(old)
-        self._note("rollback after recording")
-        if rng.random() < 0.7:
-            self._deploy_to(rng.sample(self._members, 3), new)
-            self._put_in_force(new)
+
+    def _is_blocked(self) -> bool:
+        """Ask for the upgrade, and return True if the leader refuses it."""
+        self._cluster.run_for(_SETTLING)
+        outcome = self._ask(lambda group, _: group.upgrade())
+        if isinstance(outcome, VersionNotInForce):
+            self._note("release blocked by data", outcome)
+            self._surely_in_force = self._maybe_in_force = self._project.in_force.features
+        return isinstance(outcome, VersionNotInForce)
 
     def _deploy(self, member: Member, application: Application) -> None:
         self._note("deploy", f"release {application.number} to {member.name}")
@@ -201,7 +267,7 @@ class Chain:
         else:
             self._cluster.run_for(_SETTLING)
         self._surely_in_force = self._maybe_in_force = application.features
-        self._is_in_force = True
+        self._project.put_in_force(application)
         self._read(self._any_member())
         assert self._model.version == application.release.version, "the version is not in force"
 
@@ -213,6 +279,8 @@ class Chain:
         member.application = application
         member.start()
         self._await(member)
+        if not member.terminated:
+            self._read(member)
         assert isinstance(member.failure, GroupMismatch), f"not refused: {member.failure!r}"
         self._deploy_to([member], deployed)
         self._read(member)
@@ -382,7 +450,6 @@ class Chain:
     def _read(self, member: Member) -> None:
         release = member.application.release
         text = self._ask(lambda group, code: group.query(code.shop.everything()), [member])
-        assert isinstance(text, str), f"{member.name} cannot read: {text!r}"
         self._project.require_state(text, release, self._maybe_in_force)
         for name in release.queries[-1:]:
             query = getattr(member.application.shop, name)()

@@ -1,14 +1,19 @@
 """`Model`: what the group has acknowledged, in plain dicts. It uses nothing of mosaik."""
 
 import json
-from collections.abc import Iterator, Set
+from collections import deque
+from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from tests.groups.upgrades.chains.release import Plain, Release, type_of
+from tests.groups.upgrades.chains.release import UNVERSIONED, Plain, Release, Slot, type_of
 
+#: The delay of a timer that only holds its command, in seconds.
+NEVER: Final = 1_000_000
 #: The commands that build their values with the leader's code. The others have typed arguments.
-FIXED_COMMANDS: Final = frozenset({"store", "change", "assign", "later", "forget"})
+FIXED_COMMANDS: Final = frozenset(
+    {"store", "change", "assign", "credit", "remember", "later", "forget"}
+)
 
 
 @dataclass
@@ -36,7 +41,7 @@ class Call:
 class Model:
     """The state of the shop. A record lacks the fields that were added after it was written."""
 
-    def __init__(self) -> None:
+    def __init__(self, first: Release) -> None:
         self.version = 1
         self.orders: dict[str, Plain] = {}
         self.timers: dict[str, Call] = {}
@@ -46,12 +51,72 @@ class Model:
         self._attributes: dict[str, Plain] = {}
         #: The default with which each slot was added.
         self._first_defaults: dict[str, Plain] = {}
+        #: The fields of `Order` whose default was corrected before they were in force. Orders that were
+        #: written without such a field may get either default, and must keep it once it is in force.
+        self._open_defaults: dict[str, list[Plain]] = {}
+        self._deleted: set[str] = set()
+        self._balances: dict[str, int] = {}
+        self._recent: list[str] = []
+        self._in_force = first
         self._releases: dict[int, Release] = {}
+        self.introduce(first)
 
     def introduce(self, release: Release) -> None:
         self._releases[release.number] = release
         for slot in release.slots():
             self._first_defaults.setdefault(slot.name, release.complete(slot.default))
+
+    def correct_default(self, slot: Slot) -> None:
+        self._open_defaults[slot.name] = [self._first_defaults[slot.name], slot.default]
+
+    def put_in_force(self, release: Release) -> None:
+        self._deleted |= {slot.name for slot in release.slots() if slot.retired}
+        for name in {slot.name for slot in self._in_force.attributes} - release.features():
+            del self._first_defaults[name]
+            self._attributes.pop(name, None)
+        self._in_force = release
+
+    def was_assigned(self, attribute: str) -> bool:
+        return attribute in self._attributes
+
+    def has_data(self, attribute: str) -> bool:
+        default = self._first_defaults[attribute]
+        return self._normal(self._attributes.get(attribute, default)) != self._normal(default)
+
+    def exceeds(self, release: Release) -> bool:
+        """Return True if something that must be kept does not fit the types of a release."""
+        is_too_long = release.maxlen is not None and len(self._recent) > release.maxlen
+        retired = {slot.name for slot in release.slots() if slot.retired}
+        kept = release.features() & self._in_force.features() - retired
+        return is_too_long or _exceeds(self._stored(), release, kept)
+
+    def may_exceed(self, release: Release) -> bool:
+        """Like `exceeds`, but also count defaults and retired values, which may be needed or not."""
+        names = release.features() - {it.name for it in release.slots() if it.style == "required"}
+        values = [
+            self._first_defaults,
+            *self._stored(),
+            *(it.values for it in self.timers.values()),
+        ]
+        return self.exceeds(release) or _exceeds(values, release, names)
+
+    def _stored(self) -> Iterator[dict[str, Plain]]:
+        yield self._attributes
+        yield from map(_fields, (*self.orders.values(), *self._items.values()))
+        yield from (timer.values for timer in self.timers.values() if timer.after == NEVER)
+        for owner, tier in map(json.loads, self._balances):
+            yield {"owner": owner, "tier": tier}
+
+    def passes_retired(self, values: dict[str, Plain], release: Release) -> bool:
+        """Return True if arguments have a retired slot with another value than one of its defaults."""
+        given = self._first_defaults | values | _fields(values.get("item"))
+        owners = release.records["Item"].fields, *release.commands.values()
+        return any(
+            not given[slot.name] == slot.default == self._first_defaults[slot.name]
+            for owner in owners
+            for slot in owner
+            if slot.retired
+        )
 
     def view(self, value: Plain, release: Release) -> Plain:
         """Return a value as the code of a release must read it."""
@@ -84,14 +149,17 @@ class Model:
             return {name: old + new} if type_of(old) == type_of(new) == "list" else values
         return values
 
-    def fits(self, values: dict[str, Plain], features: Set[str]) -> bool:
+    def fits(self, values: dict[str, Plain], features: Set[str], *, surely: bool = False) -> bool:
         """Return True if the values need nothing else. A slot with its first default is not needed."""
         for name, value in values.items():
-            if name in self._first_defaults and name not in features:
+            if name in self._open_defaults and name not in features:
+                if surely or value not in self._open_defaults[name]:
+                    return False
+            elif name in self._first_defaults and name not in features:
                 if self._normal(value) != self._normal(self._first_defaults[name]):
                     return False
             elif not features >= {*_own_features(name, value)} or not self.fits(
-                _fields(value), features
+                _fields(value), features, surely=surely
             ):
                 return False
         return True
@@ -106,7 +174,7 @@ class Model:
             if self._normal(each) != self._normal(self._first_defaults[name])
         }
 
-    def apply(self, call: Call, leader: Release) -> None:
+    def apply(self, call: Call, leader: Release, maxlen: int | None = None) -> None:
         self._runs[call.tag] = 1
         values = self.writes(call, leader)
         match call.command:
@@ -116,6 +184,11 @@ class Model:
                 self.orders[call.target] = self.orders[call.target] | values
             case "assign":
                 self._attributes |= values
+            case "credit":
+                key = json.dumps([*values.values()])
+                self._balances[key] = self._balances.get(key, 0) + 500
+            case "remember":
+                self._recent = [*deque([*self._recent, call.tag], maxlen)]
             case "later":
                 timer = Call(f"timer {call.tag}", call.target, "", values, call.after)
                 self.timers[call.tag] = timer
@@ -128,11 +201,11 @@ class Model:
                 self._calls[call.tag] = [leader.number, arguments]
 
     def migrate(self, version: int) -> None:
-        """Note that a version is in force. The newest release has its migration."""
+        """Note that a version is in force. The newest release of that version has its migration."""
         if version <= self.version:
             return
         self.version = version
-        release = self._releases[max(self._releases)]
+        release = [each for each in self._releases.values() if each.version == version][-1]
         for slot in release.slots():
             if slot.source and slot.since == version:
                 owners = [self._attributes] if slot in release.attributes else self.orders.values()
@@ -147,15 +220,27 @@ class Model:
             self.apply(timer, self._releases[number])
         return len(fired)
 
-    def differences(self, state: dict[str, Any], release: Release) -> list[str]:
-        """Compare with the state that a member with this code has returned."""
+    def observe_defaults(self, state: dict[str, Any]) -> None:
+        """Note which of its possible defaults each corrected field has in a state."""
+        for name, defaults in self._open_defaults.items():
+            for key, order in state["orders"].items():
+                if name not in self.orders[key] and name in order and order[name] in defaults:
+                    self._first_defaults[name] = order[name]
+            if name in self._in_force.features():
+                defaults[:] = [self._first_defaults[name]]
+
+    def differences(self, state: dict[str, Any], release: Release, maybe: Set[str]) -> list[str]:
+        """Compare with the state that this code has returned, while ``maybe`` may be in force."""
         expected = self._views(self._attributes, [it.name for it in release.attributes], release)
         expected |= {"calls": self._calls, "runs": self._runs, "migrated": self.version}
+        expected |= {"balances": self._balances, "recent": self._recent}
         for name, table in (("orders", self.orders), ("items", self._items)):
             expected[name] = {key: self.view(each, release) for key, each in table.items()}
         state = state | {"calls": {key: json.loads(it) for key, it in state["calls"].items()}}
         deleted = {slot.name for slot in release.slots() if 0 < slot.retired <= self.version}
-        return [*_differences("Shop", expected, state, deleted)]
+        unversioned = [slot.name for slot in release.slots() if slot.retired == UNVERSIONED]
+        deleted |= {name for name in unversioned if f"{name} retired" in maybe}
+        return [*_differences("Shop", expected, state, deleted | self._deleted)]
 
 
 def mentions(values: dict[str, Plain]) -> Iterator[str]:
@@ -163,6 +248,18 @@ def mentions(values: dict[str, Plain]) -> Iterator[str]:
     for name, value in values.items():
         yield from _own_features(name, value)
         yield from mentions(_fields(value))
+
+
+def _exceeds(rows: Iterable[dict[str, Plain]], release: Release, names: Set[str]) -> bool:
+    """Return True if one of the named slots has a value that a release does not allow there."""
+    return not release.features().issuperset(it for row in rows for it in _needs(row, names))
+
+
+def _needs(values: dict[str, Plain], names: Set[str]) -> Iterator[str]:
+    for name, value in values.items():
+        if name in names or name == "item":
+            yield from _own_features(name, value)
+            yield from _needs(_fields(value), names)
 
 
 def _own_features(name: str, value: Plain) -> Iterator[str]:
@@ -173,7 +270,7 @@ def _own_features(name: str, value: Plain) -> Iterator[str]:
 
 
 def _fields(value: Plain) -> dict[str, Plain]:
-    is_record = type_of(value) in {"Order", "Address", "Item"}
+    is_record = type(value).__name__ == "dict" and type_of(value) != "Plan"
     return {name: each for name, each in value.items() if name != "@"} if is_record else {}
 
 

@@ -4,7 +4,7 @@ import difflib
 import json
 import re
 from collections import Counter
-from collections.abc import Generator, Set
+from collections.abc import Generator, Iterator, Set
 from contextlib import contextmanager
 from itertools import count
 from random import Random
@@ -15,20 +15,27 @@ import msgspec
 from mosaik import Rejected
 from mosaik.cli.schema.check import compare_with_file
 from mosaik.cli.schema.file import SchemaFile, describe_machine, format_file
-from mosaik.errors import VersionNotInForce
+from mosaik.errors import CommandFailed, VersionNotInForce
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.schema.change import SchemaChange, Verdict
 from tests.groups.upgrades.chains.application import Application
-from tests.groups.upgrades.chains.edits import REFUSED, UNTAGGED_RENAME, Editor
+from tests.groups.upgrades.chains.editor import Editor
 from tests.groups.upgrades.chains.model import Call, Model, mentions
 from tests.groups.upgrades.chains.release import Release
+from tests.groups.upgrades.chains.rules import lost_attributes, narrows, refusals
 
 
 class Prediction(NamedTuple):
-    """What ``mosaik schema check`` says of a release. No timer may hold one of ``removed_commands``."""
+    """What members must do with a release.
 
-    is_refused: bool
-    ends_rollback: bool
+    Attributes:
+        must_refuse: Whether the rules or the data forbid it.
+        may_refuse: Also true if it lacks an attribute to which only the default was assigned.
+        removed_commands: Those of which `check` warns that no timer may hold them.
+    """
+
+    must_refuse: bool
+    may_refuse: bool
     removed_commands: set[str]
 
 
@@ -38,6 +45,7 @@ def developing(seed: int) -> Generator["Project"]:
     project = Project(seed)
     try:
         yield project
+        project.require_verdicts()
     except Exception as error:
         error.add_note("\n".join([*project.story, f"That was the chain of seed {seed}."]))
         raise
@@ -51,18 +59,23 @@ class Project:
 
     Attributes:
         applications: The code of each release, by its number.
+        in_force: The release that the group has recorded last.
         counts: How often each kind of edit, fault and outcome has occurred.
     """
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
         self.counts = Counter[str]()
-        self.model = Model()
-        self._editor = Editor(self.rng)
+        # With a generator of its own, the edits of a seed do not depend on the timing of the group.
+        self._editor = Editor(Random(f"edits {seed}"))
         self._tags = count()
         first = self._editor.first()
-        self.model.introduce(first)
-        self.applications = [Application(first)]
+        self.model = Model(first)
+        self.in_force = Application(first)
+        self.applications = [self.in_force]
+        #: The member that each value of the enum has ever stood for.
+        self._reserved = {plan.value: plan.name for plan in first.plans}
+        self._wrong_verdicts: list[str] = []
         self.story = [first.source()]
 
     def note(self, event: str, detail: object = "") -> None:
@@ -72,9 +85,22 @@ class Project:
     def new_tag(self) -> str:
         return f"call{next(self._tags)}"
 
-    def edit(self, old: Application, *, is_in_force: bool) -> tuple[Application, Prediction]:
-        """Draw the release after ``old``, and check it against the dump of that."""
-        release = self._editor.next(old.release, is_in_force=is_in_force)
+    def edit(self, old: Application) -> Application:
+        """Draw the release after ``old``."""
+        return self._load(self._editor.next(old.release, is_in_force=old is self.in_force), old)
+
+    def branch(self, base: Application, sibling: Application) -> Application:
+        """Draw a release from ``base`` that knows nothing of ``sibling``."""
+        return self._load(self._editor.branch(base.release, sibling.release), base)
+
+    def correct(self, faulty: Application, base: Application) -> Application:
+        """Draw the replacement of a release that only some members have had."""
+        release = self._editor.correct(faulty.release, base.release)
+        if "correct default" in release.edits:
+            self.model.correct_default(release.records["Order"].fields[-1])
+        return self._load(release, faulty)
+
+    def _load(self, release: Release, old: Application) -> Application:
         self.note("release", f"{release.number}, {release.auto_upgrade=}, {release.edits}")
         self.counts.update(release.edits)
         before, after = (each.source().splitlines() for each in (old.release, release))
@@ -82,18 +108,45 @@ class Project:
         self.story += difflib.unified_diff(before, after, *names, n=1, lineterm="")
         new = Application(release)
         self.applications.append(new)
-        changes = _check(new, old)
-        self.story += [f"check: {each.verdict}: {each}" for each in changes]
-        is_refused = any(each.verdict is Verdict.NEEDS_MARK for each in changes)
-        if set(REFUSED) & set(release.edits):
-            assert is_refused, "check accepts an edit that needs a mark"
-        elif UNTAGGED_RENAME not in release.edits:
-            assert not is_refused, "check refuses edits that need no further mark"
-        if not is_refused:
-            self.model.introduce(release)
+        return new
+
+    def predict(self, new: Application) -> Prediction:
+        """Judge a release by the rules, and check it against the dump of the one in force."""
+        old, release = self.in_force.release, new.release
+        changes = _check(new, self.in_force)
+        reasons = [*refusals(old, release)]
+        self.story += [f"check of {new.number}: {each.verdict}: {each}" for each in changes]
+        self._wrong_verdicts += [
+            f"{it} release {new.number}" for it in _errors(changes, old, release)
+        ]
+        # A dump has neither the history nor the data of a group.
+        taken = [it for it in release.plans if self._reserved.get(it.value, it.name) != it.name]
+        reasons += [f"the value of {plan.name} is reserved" for plan in taken]
+        lost = lost_attributes(old, release)
+        reasons += [f"{name} has data" for name in lost if self.model.has_data(name)]
+        self.story += [f"rules: {each}" for each in reasons]
+        self.model.introduce(release)
         warnings = " ".join(each.text for each in changes if "no timer may hold" in each.advice)
         removed = set(re.findall(r"Shop\.(\w+)", warnings))
-        return new, Prediction(is_refused, any(each.ends_rollback for each in changes), removed)
+        may_refuse = bool(reasons) or any(map(self.model.was_assigned, lost))
+        return Prediction(bool(reasons), may_refuse, removed)
+
+    def require_verdicts(self) -> None:
+        """Fail if `check` was wrong. That comes last, so that a chain first shows what harm it does."""
+        assert not self._wrong_verdicts, self._wrong_verdicts[0]
+
+    def may_be_blocked(self, new: Application) -> bool:
+        """Return True if stored values or timers may keep a release from being recorded."""
+        model = self.model
+        is_held = any(model.passes_retired(it.values, new.release) for it in model.timers.values())
+        return is_held or model.may_exceed(new.release)
+
+    def put_in_force(self, new: Application) -> None:
+        assert not self.model.exceeds(new.release), "a narrower type is in force despite the data"
+        self.counts["narrowing"] += narrows(self.in_force.release, new.release)
+        self.in_force = new
+        self._reserved |= {plan.value: plan.name for plan in new.release.plans}
+        self.model.put_in_force(new.release)
 
     def judge(
         self,
@@ -111,16 +164,22 @@ class Project:
             maybe: Those, and all others that may have been.
         """
         if isinstance(outcome, str):
-            number, version = json.loads(outcome)
+            number, version, options = json.loads(outcome)
             leader = self.applications[int(number)]
             self.note("acknowledged call", f"by release {number}")
             self.counts["call to mixed members"] += len(leaders) > 1
             self._migrate(version, maybe)
             assert self._fits(call, leader, maybe), "an addition was used too early"
-            self.model.apply(call, leader.release)
+            for name, value in options.items():
+                assert f"{name} {value}" in maybe, f"a container has the wrong {name}: {value}"
+            self.model.apply(call, leader.release, options.get("maxlen"))
+        elif any(self._may_fail(call, each.release) for each in leaders):
+            self.note("call refused by narrower code", repr(outcome))
+            is_typed = isinstance(outcome, VersionNotInForce | CommandFailed | Rejected)
+            assert is_typed, f"a call has failed: {outcome!r}"
         elif isinstance(outcome, VersionNotInForce):
             self.note("refused call", outcome)
-            fits = (self._fits(call, each, surely & each.features) for each in leaders)
+            fits = (self._fits(call, each, surely & each.features, surely=True) for each in leaders)
             assert not all(fits), f"refused without a reason: {outcome}"
         else:
             needs = {*mentions(call.values), *call.edited_command}
@@ -128,23 +187,52 @@ class Project:
             assert is_lacking, f"a call has failed: {outcome!r}"
             assert isinstance(outcome, Rejected), f"a call has failed: {outcome!r}"
 
-    def require_state(self, text: str, release: Release, maybe: Set[str]) -> None:
-        """Compare the result of the query ``everything`` with the model."""
+    def _may_fail(self, call: Call, leader: Release) -> bool:
+        if call.edited_command:
+            return self.model.passes_retired(call.values, leader)
+        return self.model.may_exceed(leader)
+
+    def require_state(self, text: object, release: Release, maybe: Set[str]) -> None:
+        """Compare the result or the error of the query ``everything`` with the model."""
+        if not isinstance(text, str):
+            assert self.model.may_exceed(release), f"release {release.number} cannot read: {text!r}"
+            self.note("read refused by narrower code", repr(text))
+            return
         state = json.loads(text)
         self._migrate(state["migrated"], maybe)
         self.counts["fired timer"] += self.model.fire_timers(state)
-        differences = self.model.differences(state, release)
+        self.model.observe_defaults(state)
+        differences = self.model.differences(state, release, maybe)
         assert not differences, f"a value has changed for release {release.number}: {differences}"
         self.counts["read"] += 1
 
-    def _fits(self, call: Call, leader: Application, features: Set[str]) -> bool:
+    def _fits(
+        self, call: Call, leader: Application, features: Set[str], *, surely: bool = False
+    ) -> bool:
         writes = self.model.writes(call, leader.release)
-        return call.edited_command <= features and self.model.fits(writes, features)
+        return call.edited_command <= features and self.model.fits(writes, features, surely=surely)
 
     def _migrate(self, version: int, maybe: Set[str]) -> None:
         assert f"version {version}" in maybe, "a version was used too early"
         self.counts["migration"] += version > self.model.version
         self.model.migrate(version)
+
+
+def _errors(changes: list[SchemaChange], old: Release, new: Release) -> Iterator[str]:
+    """Say where the verdicts of `check` differ from the rules."""
+    verdicts = {each.verdict for each in changes}
+    if any(refusals(old, new)):
+        if Verdict.NEEDS_MARK not in verdicts:
+            yield "check accepts"
+    elif Verdict.NEEDS_MARK in verdicts:
+        yield "check refuses"
+    elif narrows(old, new) and Verdict.NARROWING not in verdicts:
+        yield "check does not say that the data must fit"
+    elif not any(each.ends_rollback for each in changes):
+        if any(refusals(new, old)):
+            yield "check promises a way back from"
+    elif not any(refusals(new, old)) and not narrows(new, old):
+        yield "check denies the way back from"
 
 
 def _check(new: Application, deployed: Application) -> list[SchemaChange]:

@@ -19,8 +19,9 @@ from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.comparison import StateComparison
 from mosaik.schema.change import addition
 from tests.groups.upgrades.chains.chain import run_chain
-from tests.groups.upgrades.chains.edits import REFUSED, Editor
+from tests.groups.upgrades.chains.editor import KINDS, Editor
 from tests.groups.upgrades.chains.harness_chain import run_harness_chain
+from tests.groups.upgrades.chains.rules import refusals
 from tests.planting import Change, edits, returns, skips
 
 Run = Callable[[int, int], Counter[str]]
@@ -52,14 +53,13 @@ def test_chain_keeps_its_values_in_a_harness(seed: int) -> None:
 
 def test_every_kind_of_edit_is_drawn() -> None:
     editor, drawn = Editor(Random(0)), set[str]()
-    for _ in range(40):
-        release = editor.first()
-        for _ in range(4):
-            release = editor.next(release, is_in_force=True)
-            drawn.update(release.edits)
-            if set(REFUSED) & set(release.edits):
-                break
-    assert drawn == set(editor.kinds)
+    for _ in range(60):
+        old = editor.first()
+        for _ in range(6):
+            new = editor.next(old, is_in_force=True)
+            drawn.update(new.edits)
+            old = old if any(refusals(old, new)) else new
+    assert drawn == set(KINDS)
 
 
 #: Each bug, the kind of chain and the first seed that are tried, and what the failure must say.
