@@ -128,7 +128,7 @@ def retired(name: str) -> list[Step]:
     plain, marked = f'{name}: str = ""', f'{name}: Annotated[str, Retired()] = ""'
     return [
         Step(NEEDS_MARK, [(plain, "")]),
-        Step(ADDITION, [(plain, marked)]),
+        Step(FREE, [(plain, marked)]),
         Step(FREE, [(marked, "")]),
     ]
 

@@ -35,8 +35,8 @@ def draw_call(
         return record(drawn["@"]) if type_of(drawn) in code.records else drawn
 
     def some(slots: list[Slot]) -> dict[str, Plain]:
-        chosen = [it for it in slots if it.style == "required" or rng.random() < 0.5]
-        return {slot.name: value(slot) for slot in chosen if slot.name in usable}
+        optional = [it for it in slots if it.name in usable and rng.random() < 0.5]
+        return {it.name: value(it) for it in slots if it.style == "required" or it in optional}
 
     def one(slots: list[Slot]) -> dict[str, Plain]:
         slots = [slot for slot in slots if slot.name in usable]
@@ -80,7 +80,7 @@ def encode(call: Call, application: Application, model: Model) -> Any:
             return build(call.tag, *key, name, json.dumps(value), uses)
         case "credit":
             return build(call.tag, json.dumps(values), uses)
-        case "remember":
+        case "remember" | "audit":
             return build(call.tag)
         case "later":
             return build(call.tag, call.target, call.after, json.dumps(values), uses)

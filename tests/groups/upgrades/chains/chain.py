@@ -218,6 +218,7 @@ class Chain:
             may_wait &= not new.release.auto_upgrade and may_stay_pending(old.release, new.release)
             if may_wait and rng.random() < 0.5:
                 self._note("release left pending")
+                self._execute(Call(self._project.new_tag(), "audit"))
                 self._serve(6)
                 return
         self._put_in_force(new)
@@ -269,7 +270,6 @@ class Chain:
         self._surely_in_force = self._maybe_in_force = application.features
         self._project.put_in_force(application)
         self._read(self._any_member())
-        assert self._model.version == application.release.version, "the version is not in force"
 
     def _require_refusal(self, application: Application, event: str) -> None:
         member = self._any_member()

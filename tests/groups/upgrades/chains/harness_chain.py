@@ -47,6 +47,7 @@ class _HarnessChain:
                 return
         elif may_stay_pending(old.release, new.release) and rng.random() < 0.3:
             project.note("release left pending")
+            self._execute(Call(project.new_tag(), "audit"))
             return
         if not self._upgrade():
             return

@@ -12,7 +12,7 @@ from tests.groups.upgrades.chains.release import UNVERSIONED, Plain, Release, Sl
 NEVER: Final = 1_000_000
 #: The commands that build their values with the leader's code. The others have typed arguments.
 FIXED_COMMANDS: Final = frozenset(
-    {"store", "change", "assign", "credit", "remember", "later", "forget"}
+    {"store", "change", "assign", "credit", "remember", "audit", "later", "forget"}
 )
 
 
@@ -64,13 +64,19 @@ class Model:
     def introduce(self, release: Release) -> None:
         self._releases[release.number] = release
         for slot in release.slots():
+            if slot.name in self._deleted and not slot.retired:
+                self._first_defaults.pop(slot.name, None)  # It is a new slot with the same name.
             self._first_defaults.setdefault(slot.name, release.complete(slot.default))
 
     def correct_default(self, slot: Slot) -> None:
         self._open_defaults[slot.name] = [self._first_defaults[slot.name], slot.default]
 
     def put_in_force(self, release: Release) -> None:
-        self._deleted |= {slot.name for slot in release.slots() if slot.retired}
+        self.migrate(release.version)
+        self._deleted = {slot.name for slot in release.slots() if slot.retired}
+        self._attributes = _without(self._attributes, self._deleted)
+        for rows in (self.orders, self._items, self._first_defaults):
+            rows.update({key: _without(each, self._deleted) for key, each in rows.items()})
         for name in {slot.name for slot in self._in_force.attributes} - release.features():
             del self._first_defaults[name]
             self._attributes.pop(name, None)
@@ -189,6 +195,8 @@ class Model:
                 self._balances[key] = self._balances.get(key, 0) + 500
             case "remember":
                 self._recent = [*deque([*self._recent, call.tag], maxlen)]
+            case "audit":
+                pass  # A command has seen the defaults that are not in force, so they must stay.
             case "later":
                 timer = Call(f"timer {call.tag}", call.target, "", values, call.after)
                 self.timers[call.tag] = timer
@@ -240,7 +248,7 @@ class Model:
         deleted = {slot.name for slot in release.slots() if 0 < slot.retired <= self.version}
         unversioned = [slot.name for slot in release.slots() if slot.retired == UNVERSIONED]
         deleted |= {name for name in unversioned if f"{name} retired" in maybe}
-        return [*_differences("Shop", expected, state, deleted | self._deleted)]
+        return [*_differences("Shop", expected, state, deleted)]
 
 
 def mentions(values: dict[str, Plain]) -> Iterator[str]:
@@ -248,6 +256,12 @@ def mentions(values: dict[str, Plain]) -> Iterator[str]:
     for name, value in values.items():
         yield from _own_features(name, value)
         yield from mentions(_fields(value))
+
+
+def _without(value: Plain, names: Set[str]) -> Plain:
+    if type(value).__name__ != "dict":
+        return value
+    return {name: _without(each, names) for name, each in value.items() if name not in names}
 
 
 def _exceeds(rows: Iterable[dict[str, Plain]], release: Release, names: Set[str]) -> bool:

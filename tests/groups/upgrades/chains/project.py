@@ -15,7 +15,7 @@ import msgspec
 from mosaik import Rejected
 from mosaik.cli.schema.check import compare_with_file
 from mosaik.cli.schema.file import SchemaFile, describe_machine, format_file
-from mosaik.errors import CommandFailed, VersionNotInForce
+from mosaik.errors import CodecError, CommandFailed, VersionNotInForce
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.schema.change import SchemaChange, Verdict
 from tests.groups.upgrades.chains.application import Application
@@ -125,10 +125,10 @@ class Project:
         lost = lost_attributes(old, release)
         reasons += [f"{name} has data" for name in lost if self.model.has_data(name)]
         self.story += [f"rules: {each}" for each in reasons]
-        self.model.introduce(release)
         warnings = " ".join(each.text for each in changes if "no timer may hold" in each.advice)
         removed = set(re.findall(r"Shop\.(\w+)", warnings))
         may_refuse = bool(reasons) or any(map(self.model.was_assigned, lost))
+        self.model.introduce(release)
         return Prediction(bool(reasons), may_refuse, removed)
 
     def require_verdicts(self) -> None:
@@ -175,7 +175,7 @@ class Project:
             self.model.apply(call, leader.release, options.get("maxlen"))
         elif any(self._may_fail(call, each.release) for each in leaders):
             self.note("call refused by narrower code", repr(outcome))
-            is_typed = isinstance(outcome, VersionNotInForce | CommandFailed | Rejected)
+            is_typed = isinstance(outcome, VersionNotInForce | CodecError | CommandFailed | Rejected)
             assert is_typed, f"a call has failed: {outcome!r}"
         elif isinstance(outcome, VersionNotInForce):
             self.note("refused call", outcome)
@@ -210,6 +210,10 @@ class Project:
         self, call: Call, leader: Application, features: Set[str], *, surely: bool = False
     ) -> bool:
         writes = self.model.writes(call, leader.release)
+        if surely:
+            features = features - {slot.name for slot in self.in_force.release.slots() if slot.retired}
+            if call.command in {"store", "change"} and "values in Order" in leader.features - features:
+                return False
         return call.edited_command <= features and self.model.fits(writes, features, surely=surely)
 
     def _migrate(self, version: int, maybe: Set[str]) -> None:

@@ -72,6 +72,11 @@ _SHOP: Final = """\
         return self.done(tag)
 
     @command
+    def audit(self, tag: str) -> str:
+        APP.state(self)
+        return self.done(tag)
+
+    @command
     def forget(self, tag: str, key: str) -> str:
         self.cancel(key)
         return self.done(tag)
@@ -195,6 +200,7 @@ class Release:
         versions = {f"version {number + 1}" for number in range(self.version)}
         options = {f"mapping {self.mapping}", f"maxlen {self.maxlen}"}
         options |= {f"{slot.name} retired" for slot in self.slots() if slot.retired}
+        options |= {f"values in {role}" for role, it in self.records.items() if it.uses_enum_values}
         return {*versions, *self.commands, *self.labels(), *typed, *options}
 
     def complete(self, value: Plain) -> Plain:

@@ -16,6 +16,9 @@ def refusals(old: Release, new: Release) -> Iterator[str]:
     for role in sorted(old.records.keys() & new.records.keys()):
         was, now = old.records[role], new.records[role]
         yield from _slot_refusals(was.fields, now.fields)
+        is_renamed = (was.tag or was.name) != (now.tag or now.name)
+        if role == "Address" and is_renamed and (_shares_a_place(old) or _shares_a_place(new)):
+            yield "Address is in a union of classes, and has no tag"
         is_harmless = now.uses_enum_values and new.enum_base == "StrEnum"
         if was.uses_enum_values != now.uses_enum_values and not is_harmless:
             yield f"the values in {role} are not what the code compares them with"
@@ -50,6 +53,10 @@ def _slot_refusals(old: list[Slot], new: list[Slot]) -> Iterator[str]:
     for slot in new:
         if slot.stored_name not in before and slot.style in {"required", "varying"}:
             yield f"{slot.name} is new and has no constant default"
+
+
+def _shares_a_place(release: Release) -> bool:
+    return any({"Address", "Plan"} <= {*slot.types} for slot in release.slots())
 
 
 def _choices(old: Release, new: Release) -> Iterator[tuple[str, set[str], set[str]]]:
