@@ -44,6 +44,11 @@ def _changed_calls(previous: MachineRecord, record: MachineRecord) -> dict[str, 
     return {
         "adds": _added_calls(old, new),
         "removes": _added_calls(new, old),
+        "retires": [
+            f"{part.noun} {part.path.removeprefix(TASK_PREFIX)}"
+            for before, part in Pairs(old, new).parts
+            if part.retired and not before.retired
+        ],
         "changes": [
             f"the type of {part.path.removeprefix(TASK_PREFIX)}"
             for before, part in Pairs(old, new).parts

@@ -12,7 +12,6 @@ from typing import Any, Final
 import msgspec
 
 from mosaik.cli.schema.defaults import describe_defaults
-from mosaik.encoding.schema import describe_schema
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.machines.machine.base import runner_of
@@ -108,8 +107,7 @@ def describe_machine(kind: MachineKind) -> SchemaFile:
 
 def query_schema(definition: Definition, version: int) -> dict[str, str]:
     """Describe the queries as `Definition.schema` does the commands."""
-    schemas = [describe_schema(each.call_type, version) for each in definition.queries.values()]
-    return dict(sorted(item for each in schemas for item in each.items()))
+    return dict(sorted(definition.query_schema(version).items()))
 
 
 def format_file(described: SchemaFile) -> str:

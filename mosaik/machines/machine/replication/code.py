@@ -17,8 +17,8 @@ from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
+from mosaik.machines.machine.evaluation.held_calls import find_timer_of
 from mosaik.machines.machine.evaluation.pending_defaults import marks_in
-from mosaik.machines.machine.evaluation.retirement import find_timer_of
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import recording
@@ -26,11 +26,13 @@ from mosaik.machines.machine.replication.default_edits import (
     default_flaw,
     edited_defaults,
     edited_fingerprints,
+    require_large_defaults,
 )
 from mosaik.primitives.machine_record import MachineRecord, with_protocol
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
 from mosaik.schema.calls.names import name_in
+from mosaik.schema.calls.retired import recorded_calls
 from mosaik.schema.change import (
     SchemaChange,
     Verdict,
@@ -132,7 +134,7 @@ class RowsCode(MachineCode):
             return [needs_mark(text, "Check the node that wrote it")]
 
     def _compare(self, record: MachineRecord) -> list[SchemaChange]:
-        changes = self._compare_commands(dict(record.schema), record.version, record.version)
+        changes = self._compare_commands(recorded_calls(record), record.version, record.version)
         if record.version < self.version:
             in_force = dict(self.schemas[record.version - 1])
             marked = self._compare_commands(in_force, self.version, record.version)
@@ -167,7 +169,8 @@ class RowsCode(MachineCode):
         stored, own = self._definition.row_schema(record).stored, self._definition.state.attributes
         for name, attribute in stored.attributes.items():
             if name not in own and attribute.index is None and name in self._runner.rows.heads:
-                raise GroupMismatch(f"{self._name} does not fit: {describe_undeclared(name)}")
+                raise GroupMismatch(describe_undeclared(name, f"{self._name}."))
+        require_large_defaults(self._definition.state, record, self._runner.rows)
         declared = {each.method.name for each in self._definition.commands.values()}
         lacking = command_names(dict(record.schema)) - declared if self.describes(record) else ()
         if (timer := find_timer_of(self._runner.rows, lacking)) is not None:
