@@ -123,12 +123,12 @@ def added(line: str) -> Edit:
     return "    region: str\n", f"    region: str\n    {line}\n"
 
 
-def retired(name: str) -> list[Step]:
+def retired(name: str, verdict: str) -> list[Step]:
     """Try to remove a text without its mark, mark it, and remove it."""
     plain, marked = f'{name}: str = ""', f'{name}: Annotated[str, Retired()] = ""'
     return [
         Step(NEEDS_MARK, [(plain, "")]),
-        Step(FREE, [(plain, marked)]),
+        Step(verdict, [(plain, marked)]),
         Step(FREE, [(marked, "")]),
     ]
 
@@ -216,12 +216,12 @@ EDITS: Final = {
         "self.orders[1].at.year",
         2000,
     ),
-    "remove a field": Case(retired("fax"), "hasattr(self.orders[1], 'fax')", False),
+    "remove a field": Case(retired("fax", FREE), "hasattr(self.orders[1], 'fax')", False),
     "remove a field that a command also takes": Case(
-        retired("wrap"), "vars(self.orders[1].item)", {"sku": "bolt"}
+        retired("wrap", IF_DATA_FITS), "vars(self.orders[1].item)", {"sku": "bolt"}
     ),
     "remove an unused optional argument": Case(
-        retired("coupon"), "'coupon' in repr(Shop.sell(Item(''), 1))", False
+        retired("coupon", IF_DATA_FITS), "'coupon' in repr(Shop.sell(Item(''), 1))", False
     ),
     "remove an index": Case(
         [Step(FREE, [("by_invoice:", "# by_invoice:")], then="del self.orders[2]")],

@@ -92,7 +92,13 @@ _UNMARKED: Final = frozenset(
     }
 )
 #: These are not drawn after a release that is not in force, whose additions need not be kept.
-_REMOVALS: Final = _UNMARKED | {"remove union member", "remove stage", "remove enum member"}
+_REMOVALS: Final = _UNMARKED | {
+    "retire",
+    "retire argument",
+    "remove union member",
+    "remove stage",
+    "remove enum member",
+}
 #: What a branch or a correction adds.
 _ADDITIONS: Final = ("add enum member", "add stage", "add attribute", "add argument", "add query")
 

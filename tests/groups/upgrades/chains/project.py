@@ -175,7 +175,9 @@ class Project:
             self.model.apply(call, leader.release, options.get("maxlen"))
         elif any(self._may_fail(call, each.release) for each in leaders):
             self.note("call refused by narrower code", repr(outcome))
-            is_typed = isinstance(outcome, VersionNotInForce | CodecError | CommandFailed | Rejected)
+            is_typed = isinstance(
+                outcome, VersionNotInForce | CodecError | CommandFailed | Rejected
+            )
             assert is_typed, f"a call has failed: {outcome!r}"
         elif isinstance(outcome, VersionNotInForce):
             self.note("refused call", outcome)
@@ -189,7 +191,8 @@ class Project:
 
     def _may_fail(self, call: Call, leader: Release) -> bool:
         if call.edited_command:
-            return self.model.passes_retired(call.values, leader)
+            releases = leader, self.in_force.release
+            return any(self.model.passes_retired(call.values, each) for each in releases)
         return self.model.may_exceed(leader)
 
     def require_state(self, text: object, release: Release, maybe: Set[str]) -> None:
@@ -211,8 +214,13 @@ class Project:
     ) -> bool:
         writes = self.model.writes(call, leader.release)
         if surely:
-            features = features - {slot.name for slot in self.in_force.release.slots() if slot.retired}
-            if call.command in {"store", "change"} and "values in Order" in leader.features - features:
+            features = features - {
+                slot.name for slot in self.in_force.release.slots() if slot.retired
+            }
+            if (
+                call.command in {"store", "change"}
+                and "values in Order" in leader.features - features
+            ):
                 return False
         return call.edited_command <= features and self.model.fits(writes, features, surely=surely)
 
