@@ -143,3 +143,10 @@ def test_malformed_declaration_of_a_peer_is_an_obstacle(parts: dict[str, Any]) -
         peer.short
         in Rollout(code, own, {PeerId.from_bytes(b"a" * 32): own, peer: other}).describe_obstacles()
     )
+
+
+def test_query_of_an_empty_deque_changes_nothing_after_an_edit_of_maxlen() -> None:
+    old, new = (release(attribute(f"it: deque[int] = deque(maxlen={n})")) for n in (2, 3))
+    harness: Harness = MachineHarness(old)
+    harness.restart(new)
+    assert harness.query(new.read("self.it.maxlen")) == "3"

@@ -315,6 +315,8 @@ class Transaction:
         return [(DEFINE, name, VALUE, cell)]
 
     def _save_whole(self, name: str, attribute: Attribute, elements: Elements) -> list[Change]:
+        if self.access.rows.collections.get(name) is elements.rows and not elements.resizes:
+            return []
         changes = self._define(name, elements)
         default = attribute.default
         is_kept = name in self._workspace.kept
@@ -324,9 +326,7 @@ class Transaction:
                 self._define(name, elements_of(view))
             ):
                 return self._drop(name)
-        stored = self.access.rows.collections.get(name)
-        is_untouched = stored is elements.rows and not elements.resizes
-        return [] if is_untouched else changes
+        return changes
 
     def _define(self, name: str, elements: Elements) -> list[Change]:
         kind = INDEXED if elements.rows.is_indexed else SORTED
