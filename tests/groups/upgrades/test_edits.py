@@ -14,7 +14,7 @@ from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import Attribute, Container, Reference, StateSchema
 from mosaik.schema.recorded import read_record, require_well_formed, with_contents
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.releases import Edit, attribute, field, release
+from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 
 Harness = MachineHarness[Any, Any, Any]
 MODEL = "@dataclass\nclass Order:", "import pydantic\nclass Order(pydantic.BaseModel):"
@@ -150,3 +150,14 @@ def test_query_of_an_empty_deque_changes_nothing_after_an_edit_of_maxlen() -> No
     harness: Harness = MachineHarness(old)
     harness.restart(new)
     assert harness.query(new.read("self.it.maxlen")) == "3"
+
+
+def test_value_stored_during_a_rollout_is_kept_until_its_version_retires_it() -> None:
+    added = release(field("it: str = 'EUR'"), attribute("it: str = 'EUR'"))
+    line = "it: Annotated[str, Retired(2)] = 'USD'"
+    retired = release(field(line), attribute(line), version(2))
+    harness: Harness = MachineHarness(release())
+    harness.restart(added, rollout=True)
+    harness.execute(added.run("self.orders['a'] = Order(1, self.it)"))
+    harness.restart(retired, rollout=True)
+    assert harness.query(retired.read("self.orders['a'].it + self.it")) == "'EUREUR'"

@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any
 
-from mosaik.encoding.records import NEVER, RecordField, retired_of
+from mosaik.encoding.records import UNVERSIONED, RecordField, retired_of
 from mosaik.errors import CodecError
 from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.defaults import Defaults
@@ -78,6 +78,10 @@ class _DefaultsReader:
         self._read_field((cls, field.name))
         return self._defaults.of_field(cls, field)
 
+    def _is_gone(self, retired: int) -> bool:
+        """Judge the mark of what is not in force. A migration that is still to come may read its values."""
+        return retired == UNVERSIONED or retired <= self._schema.version
+
     def _read_field(self, key: tuple[Any, str]) -> None:
         if (each := self._unread.pop(key, None)) is None:
             return
@@ -85,7 +89,7 @@ class _DefaultsReader:
         if not (encoded := self._schema.defaults.fields.get(each.tag, {}).get(name)):
             return
         misfit = self._checks[each.is_in_force].find_in_default(each.tag, name, encoded)
-        if each.is_in_force or not (misfit or each.field.retired < NEVER):
+        if each.is_in_force or not (misfit or self._is_gone(each.field.retired)):
             with suppress(CodecError):
                 self._fields[key] = Reader(self._classes).read(iter(unpack(encoded)))
         if each.is_in_force and (misfit or key not in self._fields):
@@ -96,7 +100,9 @@ class _DefaultsReader:
         rows.apply(decode_effects(self._schema.defaults.attributes[name]).changes)
         is_in_force = name in self._schema.stored.attributes
         misfit = self._checks[is_in_force].find_in_rows(name, rows, lambda: None)
-        if is_in_force or not (misfit or retired_of(self._state.attributes[name].of) < NEVER):
+        if is_in_force or not (
+            misfit or self._is_gone(retired_of(self._state.attributes[name].of))
+        ):
             with suppress(CodecError):
                 self._attributes[name] = copy_value(_open(workspace, rows).get(name))
         if is_in_force and (misfit or name not in self._attributes):
