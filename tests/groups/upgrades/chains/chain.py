@@ -97,7 +97,7 @@ class Chain:
         if not self._attempt(project.edit(old), has_detours=True):
             return
         new = self._old
-        if rng.random() < 0.35:
+        if project.needs_hotfix(new):
             self._note("hotfix from an older branch")
             self._attempt(project.branch(old, new))
         elif rng.random() < 0.7 and self._attempt(old):

@@ -51,7 +51,7 @@ class _HarnessChain:
             return
         if not self._upgrade():
             return
-        if rng.random() < 0.4:
+        if project.needs_hotfix(new):
             project.note("hotfix from an older branch")
             if self._try(project.branch(old, new)):
                 self._upgrade()

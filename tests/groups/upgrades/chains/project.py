@@ -89,6 +89,11 @@ class Project:
         """Draw the release after ``old``."""
         return self._load(self._editor.next(old.release, is_in_force=old is self.in_force), old)
 
+    def needs_hotfix(self, new: Application) -> bool:
+        """Draw whether an older branch follows. Most do so where both branches can take one position."""
+        may_collide = not {"add enum member", "add stage"}.isdisjoint(new.release.edits)
+        return self.rng.random() < (0.7 if may_collide else 0.25)
+
     def branch(self, base: Application, sibling: Application) -> Application:
         """Draw a release from ``base`` that knows nothing of ``sibling``."""
         return self._load(self._editor.branch(base.release, sibling.release), base)

@@ -15,9 +15,12 @@ from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.evaluation.guard import SchemaGuard
+from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.machines.machine.replication.comparison import StateComparison
-from mosaik.schema.change import addition
+from mosaik.machines.machine.replication.recording import _without_unused
+from mosaik.schema.compare import _Comparison
+from mosaik.schema.verdicts import judge
 from tests.groups.upgrades.chains.chain import run_chain
 from tests.groups.upgrades.chains.editor import KINDS, Editor
 from tests.groups.upgrades.chains.harness_chain import run_harness_chain
@@ -71,7 +74,7 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         "too early|has stopped",
     ),
     "a new default is not recorded before the first command": (
-        edits(RowsCode.amended, "if self.describes(record)", "if False"),
+        edits(RowsCode.amended, "return self._amended(", "return record or self._amended("),
         run_harness_chain,
         3,
         "has changed|too early",
@@ -95,22 +98,70 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         "has changed",
     ),
     "check says that no addition ends the way back": (
-        edits(addition, "ends_rollback=ends_rollback", "ends_rollback=False"),
+        edits(judge, "rule.ends_rollback", "False"),
         run_harness_chain,
         0,
-        "was refused",
+        "promises a way back",
     ),
     "check accepts a removal": (
-        returns(StateComparison._losses, ()),
+        edits(_Comparison._fields, "Kind.UNMARKED", "Kind.RETIRED"),
         run_harness_chain,
         3,
-        "check accepts|not refused",
+        "cannot read|not refused",
     ),
     "a timer's command may be removed": (
-        skips(RowsCode.require_state),
+        edits(RowsCode.require_state, "rows, lacking)", "rows, ())"),
         run_harness_chain,
         0,
         "not refused",
+    ),
+    "an attribute with data may be removed": (
+        edits(RowsCode.require_state, "name not in own", "False"),
+        run_harness_chain,
+        0,
+        "not refused",
+    ),
+    "a default that a command has used is dropped": (
+        edits(_without_unused, "field_mark(name) in marks", "False"),
+        run_harness_chain,
+        0,
+        "has changed|too early|without a reason",
+    ),
+    "a class in a union may be replaced": (
+        edits(_Comparison._type, "Kind.CLASS_REPLACED", "Kind.REMOVED"),
+        run_harness_chain,
+        0,
+        "cannot read|not refused",
+    ),
+    "a member of an enum may be replaced": (
+        edits(_Comparison._members, "Kind.MEMBER_REPLACED", "Kind.RENAMED"),
+        run_harness_chain,
+        0,
+        "has changed|cannot read|not refused",
+    ),
+    "a type may be replaced": (
+        edits(_Comparison._type, "Kind.RETYPED", "Kind.WIDENED"),
+        run_harness_chain,
+        0,
+        "has changed|cannot read|not refused",
+    ),
+    "a canary stores what is not in force": (
+        skips(SchemaGuard.require_storable),
+        run_harness_chain,
+        0,
+        "has changed|too early",
+    ),
+    "a narrower type is recorded without a look at the rows": (
+        skips(Transition._require_fit),
+        run_harness_chain,
+        0,
+        "despite the data",
+    ),
+    "a container keeps its old options": (
+        skips(Transition._convert_containers),
+        run_harness_chain,
+        0,
+        "has the wrong|despite the data",
     ),
 }
 
@@ -121,5 +172,5 @@ def test_chains_detect_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -
     bug, run, first_seed, symptom = BUGS[name]
     bug.plant(monkeypatch)
     with pytest.raises(AssertionError, match=f"^.*({symptom})"):  # noqa: PT012
-        for seed in range(first_seed, first_seed + 20):
-            run(seed, 4)
+        for seed in range(first_seed, first_seed + 60):
+            run(seed, 2)
