@@ -107,7 +107,7 @@ class _Describer:
 
     def attribute(self, name: str) -> Attribute:
         attribute, index = self._state.attributes[name], self._state.indexes.get(name)
-        label = attribute.where.rpartition(".")[2]
+        label = attribute.label
         return Attribute(
             union_of(map(_as_plain_dict, self._type(attribute.of))),
             label="" if label == name else label,
