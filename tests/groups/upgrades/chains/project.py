@@ -22,7 +22,7 @@ from tests.groups.upgrades.chains.application import Application
 from tests.groups.upgrades.chains.editor import Editor
 from tests.groups.upgrades.chains.model import Call, Model, mentions
 from tests.groups.upgrades.chains.release import Release
-from tests.groups.upgrades.chains.rules import lost_attributes, narrows, refusals
+from tests.groups.upgrades.chains.rules import lost_attributes, narrows, refusals, retires
 
 
 class Prediction(NamedTuple):
@@ -248,7 +248,7 @@ def _errors(changes: list[SchemaChange], old: Release, new: Release) -> Iterator
     elif not any(each.ends_rollback for each in changes):
         if any(refusals(new, old)):
             yield "check promises a way back from"
-    elif not any(refusals(new, old)) and not narrows(new, old):
+    elif not (any(refusals(new, old)) or narrows(new, old) or retires(new, old)):
         yield "check denies the way back from"
 
 

@@ -33,6 +33,11 @@ def narrows(old: Release, new: Release) -> bool:
     return is_shorter or any(before - after for _, before, after in _choices(old, new))
 
 
+def retires(old: Release, new: Release) -> bool:
+    """Return True if only ``new`` marks some slot with `Retired`."""
+    return any(each.endswith(" retired") for each in new.features() - old.features())
+
+
 def lost_attributes(old: Release, new: Release) -> list[str]:
     """Name the attributes that are removed without a mark."""
     kept = {slot.name for slot in new.attributes}
@@ -41,8 +46,7 @@ def lost_attributes(old: Release, new: Release) -> list[str]:
 
 def may_stay_pending(old: Release, new: Release) -> bool:
     """Return True if the next release can build on ``new`` although that has not been recorded."""
-    retires = any(each.endswith(" retired") for each in new.features() - old.features())
-    return new.version == old.version and not retires and not narrows(old, new)
+    return new.version == old.version and not retires(old, new) and not narrows(old, new)
 
 
 def _slot_refusals(old: list[Slot], new: list[Slot]) -> Iterator[str]:
