@@ -16,7 +16,7 @@ _WEIGHTS: Final = {
     "change": 1,
     "assign": 2,
     "typed": 2,
-    "later": 1,
+    "later": 2,
     "credit": 1,
     "remember": 1,
 }

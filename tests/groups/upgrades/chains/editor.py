@@ -11,11 +11,11 @@ from tests.groups.upgrades.chains.release import SOLE_CLASSES, Kind, Plan, Recor
 #: Half of the pairs start with the first edit of their subject.
 _SUBJECTS: Final = {
     "calls": (
+        "add argument",
         "add command",
         "add query",
         "remove command",
         "rename command",
-        "add argument",
         "rename argument",
         "rename argument without mark",
         "retire argument",

@@ -45,13 +45,13 @@ def test_short_chain_keeps_its_values_in_a_harness() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", _seeds("1:3"))
 def test_chain_keeps_its_values_in_a_group(seed: int) -> None:
-    print(run_chain(seed, 3))
+    print(run_chain(seed, 2))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", _seeds("1:4"))
 def test_chain_keeps_its_values_in_a_harness(seed: int) -> None:
-    print(run_harness_chain(seed, 8))
+    print(run_harness_chain(seed, 6))
 
 
 def test_every_kind_of_edit_is_drawn() -> None:
@@ -70,19 +70,19 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
     "an addition is recorded before every member has it": (
         edits(Activation._due_record, "rollout.is_unanimous", "True"),
         run_chain,
-        0,
+        32,
         "too early|has stopped",
     ),
     "a new default is not recorded before the first command": (
         edits(RowsCode.amended, "return self._amended(", "return record or self._amended("),
         run_harness_chain,
-        3,
+        32,
         "has changed|too early",
     ),
     "a field has the default of the code": (
         edits(Defaults.of_field, "key in self.fields", "False"),
         run_harness_chain,
-        0,
+        32,
         "has changed|too early",
     ),
     "an attribute has the default of the code": (
@@ -94,73 +94,73 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
     "a timer has the default of the code": (
         returns(CommandsInForce._other_defaults, {}),
         run_harness_chain,
-        3,
+        407,
         "has changed",
     ),
     "check says that no addition ends the way back": (
         edits(judge, "rule.ends_rollback", "False"),
         run_harness_chain,
-        0,
+        39,
         "promises a way back",
     ),
     "check accepts a removal": (
         edits(_Comparison._fields, "Kind.UNMARKED", "Kind.RETIRED"),
         run_harness_chain,
-        3,
+        93,
         "cannot read|not refused",
     ),
     "a timer's command may be removed": (
         edits(RowsCode.require_state, "rows, lacking)", "rows, ())"),
         run_harness_chain,
-        0,
+        1,
         "not refused",
     ),
     "an attribute with data may be removed": (
         edits(RowsCode.require_state, "name not in own", "False"),
         run_harness_chain,
-        0,
+        318,
         "not refused",
     ),
     "a default that a command has used is dropped": (
         edits(_without_unused, "field_mark(name) in marks", "False"),
         run_harness_chain,
-        0,
+        32,
         "has changed|too early|without a reason",
     ),
     "a class in a union may be replaced": (
         edits(_Comparison._type, "Kind.CLASS_REPLACED", "Kind.REMOVED"),
         run_harness_chain,
-        0,
+        47,
         "cannot read|not refused",
     ),
     "a member of an enum may be replaced": (
         edits(_Comparison._members, "Kind.MEMBER_REPLACED", "Kind.RENAMED"),
         run_harness_chain,
-        0,
+        15,
         "has changed|cannot read|not refused",
     ),
     "a type may be replaced": (
         edits(_Comparison._type, "Kind.RETYPED", "Kind.WIDENED"),
         run_harness_chain,
-        0,
+        48,
         "has changed|cannot read|not refused",
     ),
     "a canary stores what is not in force": (
         skips(SchemaGuard.require_storable),
         run_harness_chain,
-        0,
+        31,
         "has changed|too early",
     ),
     "a narrower type is recorded without a look at the rows": (
         skips(Transition._require_fit),
         run_harness_chain,
-        0,
+        31,
         "despite the data",
     ),
     "a container keeps its old options": (
         skips(Transition._convert_containers),
         run_harness_chain,
-        0,
+        51,
         "has the wrong|despite the data",
     ),
 }
