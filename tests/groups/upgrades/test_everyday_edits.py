@@ -332,10 +332,10 @@ class Deployment:
 
     async def run(self, statement: str) -> None:
         node = self._nodes[0]
-        await node.group.execute(type(node.machine).run(statement))
+        await node.group.execute(node.machine.__class__.run(statement))
 
     async def read(self, expression: str) -> set[str]:
-        return {await it.group.query(type(it.machine).read(expression)) for it in self._nodes}
+        return {await it.group.query(it.machine.__class__.read(expression)) for it in self._nodes}
 
     async def roll_out(self, shop: Any) -> None:
         for node in self._nodes:

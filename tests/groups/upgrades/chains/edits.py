@@ -155,7 +155,7 @@ class Draft:
         owners.append(self.new.records["Item"].fields)
         return self._deployed([slot for owner in owners for slot in owner if _is_editable(slot)])
 
-    def _deployed(self, things: list[N]) -> list[N]:
+    def _deployed(self, things: Sequence[N]) -> list[N]:
         names = self._old.labels()
         return [each for each in things if each.name in names]
 

@@ -87,7 +87,8 @@ class Model:
 
     def has_data(self, attribute: str) -> bool:
         default = self._first_defaults[attribute]
-        return self._normal(self._attributes.get(attribute, default)) != self._normal(default)
+        value = self._attributes.get(attribute, default)
+        return bool(self._normal(value) != self._normal(default))
 
     def exceeds(self, release: Release) -> bool:
         """Return True if something that must be kept does not fit the types of a release."""

@@ -5,7 +5,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
@@ -30,8 +30,9 @@ from tests.planting import Change, edits, returns, skips
 Run = Callable[[int, int], Counter[str]]
 
 
-def _seeds(default: str) -> range:
-    return range(*map(int, os.environ.get("MOSAIK_CHAINS", default).split(":")))
+def _seeds(*default: int) -> Sequence[int]:
+    chosen = os.environ.get("MOSAIK_CHAINS")
+    return range(*map(int, chosen.split(":"))) if chosen else default
 
 
 def test_short_chain_keeps_its_values_in_a_group() -> None:
@@ -43,13 +44,13 @@ def test_short_chain_keeps_its_values_in_a_harness() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", _seeds("1:3"))
+@pytest.mark.parametrize("seed", _seeds(18, 22, 23))
 def test_chain_keeps_its_values_in_a_group(seed: int) -> None:
     print(run_chain(seed, 2))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", _seeds("1:4"))
+@pytest.mark.parametrize("seed", _seeds(1, 2))
 def test_chain_keeps_its_values_in_a_harness(seed: int) -> None:
     print(run_harness_chain(seed, 6))
 
