@@ -14,7 +14,7 @@ from mosaik.schema.contents import EncodedDefaults
 from mosaik.schema.model import Attribute, Container, Reference, StateSchema
 from mosaik.schema.recorded import read_record, require_well_formed, with_contents
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.releases import Edit, attribute, field, release
+from tests.groups.upgrades.releases import Edit, attribute, field, release, version
 
 Harness = MachineHarness[Any, Any, Any]
 MODEL = "@dataclass\nclass Order:", "import pydantic\nclass Order(pydantic.BaseModel):"
@@ -143,3 +143,21 @@ def test_malformed_declaration_of_a_peer_is_an_obstacle(parts: dict[str, Any]) -
         peer.short
         in Rollout(code, own, {PeerId.from_bytes(b"a" * 32): own, peer: other}).describe_obstacles()
     )
+
+
+def test_query_of_an_empty_deque_changes_nothing_after_an_edit_of_maxlen() -> None:
+    old, new = (release(attribute(f"it: deque[int] = deque(maxlen={n})")) for n in (2, 3))
+    harness: Harness = MachineHarness(old)
+    harness.restart(new)
+    assert harness.query(new.read("self.it.maxlen")) == "3"
+
+
+def test_value_stored_during_a_rollout_is_kept_until_its_version_retires_it() -> None:
+    added = release(field("it: str = 'EUR'"), attribute("it: str = 'EUR'"))
+    line = "it: Annotated[str, Retired(2)] = 'USD'"
+    retired = release(field(line), attribute(line), version(2))
+    harness: Harness = MachineHarness(release())
+    harness.restart(added, rollout=True)
+    harness.execute(added.run("self.orders['a'] = Order(1, self.it)"))
+    harness.restart(retired, rollout=True)
+    assert harness.query(retired.read("self.orders['a'].it + self.it")) == "'EUREUR'"

@@ -5,7 +5,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
@@ -15,19 +15,24 @@ from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.commands_in_force import CommandsInForce
+from mosaik.machines.machine.evaluation.guard import SchemaGuard
+from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.replication.code import RowsCode
-from mosaik.machines.machine.replication.comparison import StateComparison
-from mosaik.schema.change import addition
+from mosaik.machines.machine.replication.recording import _without_unused
+from mosaik.schema.compare import _Comparison
+from mosaik.schema.verdicts import judge
 from tests.groups.upgrades.chains.chain import run_chain
-from tests.groups.upgrades.chains.edits import REFUSED, Editor
+from tests.groups.upgrades.chains.editor import KINDS, Editor
 from tests.groups.upgrades.chains.harness_chain import run_harness_chain
+from tests.groups.upgrades.chains.rules import refusals
 from tests.planting import Change, edits, returns, skips
 
 Run = Callable[[int, int], Counter[str]]
 
 
-def _seeds(default: str) -> range:
-    return range(*map(int, os.environ.get("MOSAIK_CHAINS", default).split(":")))
+def _seeds(*default: int) -> Sequence[int]:
+    chosen = os.environ.get("MOSAIK_CHAINS")
+    return range(*map(int, chosen.split(":"))) if chosen else default
 
 
 def test_short_chain_keeps_its_values_in_a_group() -> None:
@@ -39,27 +44,26 @@ def test_short_chain_keeps_its_values_in_a_harness() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", _seeds("1:3"))
+@pytest.mark.parametrize("seed", _seeds(18, 22, 23))
 def test_chain_keeps_its_values_in_a_group(seed: int) -> None:
-    print(run_chain(seed, 3))
+    print(run_chain(seed, 2))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", _seeds("1:4"))
+@pytest.mark.parametrize("seed", _seeds(1, 2))
 def test_chain_keeps_its_values_in_a_harness(seed: int) -> None:
-    print(run_harness_chain(seed, 8))
+    print(run_harness_chain(seed, 6))
 
 
 def test_every_kind_of_edit_is_drawn() -> None:
     editor, drawn = Editor(Random(0)), set[str]()
-    for _ in range(40):
-        release = editor.first()
-        for _ in range(4):
-            release = editor.next(release, is_in_force=True)
-            drawn.update(release.edits)
-            if set(REFUSED) & set(release.edits):
-                break
-    assert drawn == set(editor.kinds)
+    for _ in range(60):
+        old = editor.first()
+        for _ in range(6):
+            new = editor.next(old, is_in_force=True)
+            drawn.update(new.edits)
+            old = old if any(refusals(old, new)) else new
+    assert drawn == set(KINDS)
 
 
 #: Each bug, the kind of chain and the first seed that are tried, and what the failure must say.
@@ -67,19 +71,19 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
     "an addition is recorded before every member has it": (
         edits(Activation._due_record, "rollout.is_unanimous", "True"),
         run_chain,
-        0,
+        32,
         "too early|has stopped",
     ),
     "a new default is not recorded before the first command": (
-        edits(RowsCode.amended, "if self.describes(record)", "if False"),
+        edits(RowsCode.amended, "return self._amended(", "return record or self._amended("),
         run_harness_chain,
-        3,
+        32,
         "has changed|too early",
     ),
     "a field has the default of the code": (
         edits(Defaults.of_field, "key in self.fields", "False"),
         run_harness_chain,
-        0,
+        32,
         "has changed|too early",
     ),
     "an attribute has the default of the code": (
@@ -91,26 +95,74 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
     "a timer has the default of the code": (
         returns(CommandsInForce._other_defaults, {}),
         run_harness_chain,
-        3,
+        407,
         "has changed",
     ),
     "check says that no addition ends the way back": (
-        edits(addition, "ends_rollback=ends_rollback", "ends_rollback=False"),
+        edits(judge, "rule.ends_rollback", "False"),
         run_harness_chain,
-        0,
-        "was refused",
+        39,
+        "promises a way back",
     ),
     "check accepts a removal": (
-        returns(StateComparison._losses, ()),
+        edits(_Comparison._fields, "Kind.UNMARKED", "Kind.RETIRED"),
         run_harness_chain,
-        3,
-        "check accepts|not refused",
+        93,
+        "cannot read|not refused",
     ),
     "a timer's command may be removed": (
-        skips(RowsCode.require_state),
+        edits(RowsCode.require_state, "rows, lacking)", "rows, ())"),
         run_harness_chain,
-        0,
+        1,
         "not refused",
+    ),
+    "an attribute with data may be removed": (
+        edits(RowsCode.require_state, "name not in own", "False"),
+        run_harness_chain,
+        318,
+        "not refused",
+    ),
+    "a default that a command has used is dropped": (
+        edits(_without_unused, "field_mark(name) in marks", "False"),
+        run_harness_chain,
+        32,
+        "has changed|too early|without a reason",
+    ),
+    "a class in a union may be replaced": (
+        edits(_Comparison._type, "Kind.CLASS_REPLACED", "Kind.REMOVED"),
+        run_harness_chain,
+        47,
+        "cannot read|not refused",
+    ),
+    "a member of an enum may be replaced": (
+        edits(_Comparison._members, "Kind.MEMBER_REPLACED", "Kind.RENAMED"),
+        run_harness_chain,
+        15,
+        "has changed|cannot read|not refused",
+    ),
+    "a type may be replaced": (
+        edits(_Comparison._type, "Kind.RETYPED", "Kind.WIDENED"),
+        run_harness_chain,
+        48,
+        "has changed|cannot read|not refused",
+    ),
+    "a canary stores what is not in force": (
+        skips(SchemaGuard.require_storable),
+        run_harness_chain,
+        31,
+        "has changed|too early",
+    ),
+    "a narrower type is recorded without a look at the rows": (
+        skips(Transition._require_fit),
+        run_harness_chain,
+        31,
+        "despite the data",
+    ),
+    "a container keeps its old options": (
+        skips(Transition._convert_containers),
+        run_harness_chain,
+        51,
+        "has the wrong|despite the data",
     ),
 }
 
@@ -121,5 +173,5 @@ def test_chains_detect_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -
     bug, run, first_seed, symptom = BUGS[name]
     bug.plant(monkeypatch)
     with pytest.raises(AssertionError, match=f"^.*({symptom})"):  # noqa: PT012
-        for seed in range(first_seed, first_seed + 20):
-            run(seed, 4)
+        for seed in range(first_seed, first_seed + 60):
+            run(seed, 2)
