@@ -56,7 +56,7 @@ class Misfit(NamedTuple):
     """What a value has, such as "None in Order.note". It quotes no data.
 
     Attributes:
-        is_promotion: Whether the type allows it only as a subtype, as `float` allows an int.
+        is_promotion: Whether a type checker would accept it, as it does an int for `float`.
         field: The tag and the name, if it is a field that the schema lacks.
     """
 
