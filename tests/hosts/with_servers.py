@@ -183,7 +183,7 @@ current().run(start)
 def test_uwsgi_master_survives_reloads_while_the_background_thread_runs(tmp_path: Path) -> None:
     with Project(tmp_path) as project:
         (tmp_path / "web_client.py").write_text(USED_BEFORE_THE_FORK + AWAKE)
-        server = Server(project, RECIPES["uwsgi"])
+        server = Server(project, RECIPES["node-uwsgi"])
         reload_under_load(project, [project.post], [server.reload] * 3)
 
 
