@@ -136,7 +136,14 @@ async def _start_applications(
     options = json.dumps(deployment.options)
     applications = [
         Process(
-            [*wrapper_of(ROOT), *deployment.parent(number), *command, module, str(number), options],
+            [
+                *wrapper_of(ROOT),
+                *deployment.prefixes[number],
+                *command,
+                module,
+                str(number),
+                options,
+            ],
             log=directory / f"{number}.log",
         )
         for number in range(PROCESSES)

@@ -23,13 +23,13 @@ from mosaik.testing import free_ports
 class Deployment(NamedTuple):
     """The versions or settings in use, the options of ``connect``, and the servers' process ids.
 
-    ``parent`` returns the start of the command line for the application process with a number.
+    ``prefixes`` has the start of the command line of each application process.
     """
 
     description: str
     options: Mapping[str, object]
     pids: Sequence[int] = ()
-    parent: Callable[[int], Sequence[str]] = lambda _: ()
+    prefixes: Sequence[Sequence[str]] = ((),) * PROCESSES
 
 
 class System(NamedTuple):
@@ -82,11 +82,11 @@ async def _mosaik_node(_: AsyncExitStack, directory: Path) -> Deployment:
     config = directory / "mosaik.toml"
     config.write_text(_NODE_CONFIG.format(addresses=addresses, members=PROCESSES))
 
-    def parent(number: int) -> list[str]:
+    def prefix(number: int) -> list[str]:
         own = [f"--data-dir={directory / str(number)}", f"--listen={addresses[number]}"]
         return [sys.executable, "-m", "mosaik", "node", f"--config={config}", *own, "--"]
 
-    return Deployment("SQLite, TLS", {}, parent=parent)
+    return Deployment("SQLite, TLS", {}, prefixes=[*map(prefix, range(PROCESSES))])
 
 
 def add_commit(commit: str) -> str:
@@ -95,7 +95,7 @@ def add_commit(commit: str) -> str:
     async def deploy(stack: AsyncExitStack, directory: Path) -> Deployment:
         wrapper = wrapper_of(install(directory, commit))
         embedded = await _mosaik(stack, directory)
-        return Deployment(embedded.description, embedded.options, parent=lambda _: wrapper)
+        return embedded._replace(prefixes=[wrapper] * PROCESSES)
 
     name = f"mosaik-{commit}"
     SYSTEMS[name] = SYSTEMS["mosaik"]._replace(title=f"mosaik at {commit}", deploy=deploy)

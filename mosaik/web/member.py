@@ -80,7 +80,8 @@ class Member(Generic[C, Q, R]):
             yield
             return
         if has_parent_node():
-            client = self._group = Client.from_config(machine=self._machine())
+            client = Client.from_config(machine=self._machine())
+            self._group = client
             try:
                 yield
             finally:
