@@ -87,7 +87,8 @@ _RULES: Final = {
     Kind.VALUE_CHANGED: _Rule(
         Verdict.NEEDS_MARK,
         f"the value of {_CHANGED}, so stored values would become other members",
-        "Restore it, and give new members new values. With auto(), add them at the end",
+        "Restore it, and give new members new values. With auto(), add them at the end, and write "
+        "out the old value of a renamed member",
     ),
     Kind.VALUE_RESERVED: _Rule(
         Verdict.NEEDS_MARK,

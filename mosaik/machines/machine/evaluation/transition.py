@@ -205,8 +205,9 @@ class Transition:
         if place is not None:
             where += f"[{self._describe_key(name, place)}]"
         return RowDoesNotFit(
-            f"{where} {fault}, which this code does not allow. Change that with a command and run "
-            "`mosaik upgrade`, or deploy code that allows it or converts it in migrate()"
+            f"{where} {fault}, which this code does not allow. Change that with a command that "
+            "reads no such value, and run `mosaik upgrade`. Or deploy code that allows it, or a "
+            "higher version that converts it in migrate()"
         )
 
     def _describe_key(self, name: str, place: Any) -> str:
