@@ -9,7 +9,9 @@ from mosaik.cli.schema.file import SchemaFile, describe_machine
 from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.machines.machine.base import runner_of
+from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
+from mosaik.machines.machine.replication.default_edits import contradicted_defaults
 from mosaik.primitives.machine_record import MachineRecord, Schema
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
@@ -44,7 +46,13 @@ def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[Sche
     if other := _other_machine(kind, recorded.record, f"the group's {recorded.machine}"):
         return [other]
     changes = _compare(kind, recorded.record, recorded.earlier)
-    refusals = dict(_refuse_undeclared(kind, recorded))
+    refusals: dict[str, SchemaChange] = {}
+    if (runner := runner_of(kind.machine)) and recorded.record.version <= kind.code.version:
+        schema = runner.definition.row_schema(recorded.record)
+        changes += contradicted_defaults(runner.definition.state, schema, recorded.stored)
+        refusals.update(
+            _refuse_undeclared(f"{type(kind.machine).__name__}.", schema, recorded.stored)
+        )
     for name, holder in sorted(recorded.holders.items()):
         call = describe_call("command", type(kind.machine).__name__, name)
         refusals[call] = _refuse_removal(f"{call} was removed or renamed", name, holder)
@@ -55,19 +63,11 @@ def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[Sche
 
 
 def _refuse_undeclared(
-    kind: MachineKind, recorded: RecordedSchema
+    prefix: str, schema: RowSchema, stored: list[str]
 ) -> Iterator[tuple[str, SchemaChange]]:
     """Yield the subject and the refusal of each attribute that has data, and that the code lacks."""
-    if (runner := runner_of(kind.machine)) is None or recorded.record.version > kind.code.version:
-        return
-    prefix = f"{type(kind.machine).__name__}."
-    schema = runner.definition.row_schema(recorded.record)
     for name, attribute in schema.stored.attributes.items():
-        if (
-            name in recorded.stored
-            and name not in schema.code.attributes
-            and attribute.index is None
-        ):
+        if name in stored and name not in schema.code.attributes and attribute.index is None:
             subject = f"attribute {prefix}{attribute.label or name}"
             yield subject, needs_mark(describe_undeclared(name, prefix), "")
 

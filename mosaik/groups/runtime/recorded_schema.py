@@ -17,7 +17,7 @@ class RecordedSchema(msgspec.Struct, frozen=True, kw_only=True):
         machine: The name of the class on the member.
         earlier: The commands from version 1 on, for a plain `StateMachine`, which replays them.
         holders: The result of `Schedule.find_holders` for the requested commands.
-        stored: The attributes that have data. A member of mosaik 0.11 names none.
+        stored: The attributes and marks that have rows. A member of mosaik 0.11 names none.
     """
 
     machine: str
@@ -40,6 +40,6 @@ async def read_schema(running: RunningGroup, commands: Collection[str]) -> Recor
         machine=type(running.machine).__name__,
         record=record,
         earlier=tuple(code.schemas[: record.version - 1]) if code.declaration is None else (),
-        stored=code.stored_attributes(),
+        stored=code.stored_names(),
         holders=await host.kind.schedule().find_holders(commands) if commands else {},
     )

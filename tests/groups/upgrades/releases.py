@@ -12,7 +12,7 @@ from datetime import datetime
 from enum import Enum
 from typing import Annotated
 from uuid import UUID, uuid4
-from mosaik import IndexOf, Machine, Retired, Since, Table, command, query
+from mosaik import IndexOf, Machine, Retired, Since, StoredAs, Table, command, query
 
 class Plan(Enum):
     FREE = (0, 1)

@@ -234,3 +234,25 @@ def test_added_field_whose_default_cannot_be_saved_is_refused() -> None:
     harness: Harness = MachineHarness(release())
     with pytest.raises(ConfigError, match=r"field Order\.it.*cannot be saved"):
         harness.restart(release(field("it: object = object()")), rollout=True)
+
+
+@pytest.mark.parametrize(("add", "path"), [(field, "self.orders['a'].it"), (attribute, "self.it")])
+def test_type_that_lacks_a_used_pending_default_is_refused(add: Any, path: str) -> None:
+    harness: Harness = MachineHarness(release())
+    harness.restart(release(add("it: int = 5")), rollout=True)
+    run(harness, f"self.orders['a'] = Order(1); {path} = 5")
+    harness.restart(release())
+    with pytest.raises(ConfigError, match=r'\.it does not allow .* StoredAs\("it_2"\)'):
+        harness.restart(release(add("it: str = 'x'")))
+    harness.restart(release(add("it: int | str = 'x'")), rollout=True)
+    assert read(harness, path) == "5"
+    harness.restart(release(add("it: Annotated[str, StoredAs('it_2')] = 'x'")))
+    assert read(harness, path) == "'x'"
+
+
+def test_code_whose_pending_default_is_not_of_its_type_can_restart() -> None:
+    harness: Harness = MachineHarness(release())
+    for _ in range(2):
+        harness.restart(release(field("it: str = None")), rollout=True)
+        run(harness, "self.orders['a'] = Order(1)")
+    assert read(harness, "self.orders['a'].it") == "None"

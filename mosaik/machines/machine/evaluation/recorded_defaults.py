@@ -43,6 +43,13 @@ def encode_attribute(workspace: Workspace, name: str) -> bytes:
     return b""
 
 
+def decode_attribute(encoded: bytes) -> Rows:
+    """Return the rows of an attribute's default."""
+    rows = Rows()
+    rows.apply(decode_effects(encoded).changes)
+    return rows
+
+
 def read_defaults(state: DeclaredState, schema: RowSchema) -> Defaults:
     """Return the defaults that bind this code while a schema is in force."""
     return _DefaultsReader(state, schema).read()
@@ -97,13 +104,11 @@ class _DefaultsReader:
             self._unfit.add(key)
 
     def _read_attribute(self, workspace: Workspace, name: str) -> None:
-        rows = Rows()
-        rows.apply(decode_effects(self._schema.defaults.attributes[name]).changes)
+        rows = decode_attribute(self._schema.defaults.attributes[name])
         is_in_force = name in self._schema.stored.attributes
         misfit = self._checks[is_in_force].find_in_rows(name, rows, lambda: None)
-        if is_in_force or not (
-            misfit or self._is_gone(retired_of(self._state.attributes[name].of))
-        ):
+        is_gone = self._is_gone(retired_of(self._state.attributes[name].of))
+        if is_in_force or not (misfit or is_gone):
             with suppress(CodecError):
                 default = copy_value(_open(workspace, rows).get(name))
                 if is_in_force or not self._has_other_options(name, default):
@@ -113,10 +118,8 @@ class _DefaultsReader:
 
     def _has_other_options(self, name: str, default: Any) -> bool:
         """The schema would get this code's options, and nothing would ever convert the container."""
-        declared, found = (
-            self._schema.code.attributes[name].options,
-            options_of(self._state, default),
-        )
+        declared = self._schema.code.attributes[name].options
+        found = options_of(self._state, default)
         return bool(declared and found and declared != found)
 
 

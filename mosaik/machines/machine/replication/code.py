@@ -24,6 +24,7 @@ from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import recording
 from mosaik.machines.machine.replication.default_edits import (
+    contradicted_defaults,
     default_flaw,
     edited_defaults,
     edited_fingerprints,
@@ -147,7 +148,10 @@ class RowsCode(MachineCode):
             marked = self._compare_commands(in_force, self.version, record.version)
             changes += [each for each in marked if each.verdict is not Verdict.NEEDS_MARK]
             changes.insert(0, addition(f"version {self.version}"))
-        changes += self._compare_state(record)
+        of_state = self._compare_state(record)
+        # A message shows only the first refusals, and those of the calls repeat for each command.
+        refusals = [each for each in of_state if each.verdict is Verdict.NEEDS_MARK]
+        changes = [*refusals, *changes, *of_state]
         return sorted(dict.fromkeys(changes), key=lambda each: [*Verdict].index(each.verdict))
 
     def _compare_state(self, record: MachineRecord) -> list[SchemaChange]:
@@ -171,15 +175,18 @@ class RowsCode(MachineCode):
         defaults = call_defaults(calls.union, version, own.keys() - recorded.keys())
         return compare_calls(self._name, recorded, own, defaults, in_force)
 
-    def stored_attributes(self) -> list[str]:
-        return sorted(name for name in self._runner.rows.heads if not name.startswith("@"))
+    def stored_names(self) -> list[str]:
+        return sorted(self._runner.rows.heads)
 
     def require_state(self, record: MachineRecord) -> None:
-        stored, own = self._definition.row_schema(record).stored, self._definition.state.attributes
-        for name, attribute in stored.attributes.items():
-            if name not in own and attribute.index is None and name in self._runner.rows.heads:
+        state, schema = self._definition.state, self._definition.row_schema(record)
+        stored = self._runner.rows.heads
+        for name, attribute in schema.stored.attributes.items():
+            if name not in state.attributes and attribute.index is None and name in stored:
                 raise GroupMismatch(describe_undeclared(name, f"{self._name}."))
-        require_large_defaults(self._definition.state, record, self._runner.rows)
+        if refusal := describe_refusals([*contradicted_defaults(state, schema, stored)]):
+            raise GroupMismatch(refusal)
+        require_large_defaults(state, record, self._runner.rows)
         declared = {each.method.name for each in self._definition.commands.values()}
         lacking = command_names(dict(record.schema)) - declared if self.describes(record) else ()
         if (timer := find_timer_of(self._runner.rows, lacking)) is not None:

@@ -117,8 +117,8 @@ class MachineCode:
             return [needs_mark(text, advice)]
         return [addition(f"version {self.version}")] if self.version > record.version else []
 
-    def stored_attributes(self) -> list[str]:
-        """Return the stored names of the attributes that `require_state` needs other code to declare."""
+    def stored_names(self) -> list[str]:
+        """Return the names that have rows. `require_state` judges code by them."""
         return []
 
     def require_state(self, record: MachineRecord) -> None:
