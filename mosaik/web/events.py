@@ -42,7 +42,8 @@ async def server_sent_events(
             waits for open responses when it stops or reloads. The response also ends without a quorum.
 
     Raises:
-        CodecError: A value is not of the watch's type, or has no form in JSON.
+        CodecError: A value is not of the watch's type, or has no form in JSON. The browser gets
+            a `reset` first.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + seconds("duration", duration)
@@ -51,7 +52,11 @@ async def server_sent_events(
         yield _message(watch, _RETRY) if is_complete else await _reset(watch)
         while now() < deadline or buffer_of(watch).events:
             if buffer_of(watch).events:
-                yield _message(watch, _data(await anext(watch)))
+                try:
+                    yield _message(watch, _data(await anext(watch)))
+                except CodecError:
+                    yield await _reset(watch)  # Otherwise the browser would ask for it forever.
+                    raise
             elif not await _receive(watch, deadline):
                 yield await _reset(watch)
             elif not buffer_of(watch).events:

@@ -11,6 +11,7 @@ from pydantic import BaseModel, SecretStr
 
 from mosaik import Machine, command
 from mosaik.coordination import KV, Watch, watch
+from mosaik.errors import CodecError
 from mosaik.machines import KeyValue
 from mosaik.testing import MemoryGroup
 from mosaik.web import server_sent_events
@@ -97,3 +98,13 @@ async def test_model_arrives_as_one_line_of_json_without_its_secret() -> None:
         await group.execute(Users.add("ann\n\nevent: reset"))
         await browser.read(watch(group, type=User, since=0))
     assert browser.value == {"name": "ann\n\nevent: reset", "password": "**********"}
+
+
+async def test_event_of_another_type_gives_a_reset_and_fails_once() -> None:
+    browser = Browser()
+    async with MemoryGroup(Users) as group:
+        await group.execute(Users.add("ann"))
+        with pytest.raises(CodecError):
+            await browser.read(watch(group, type=int, since=0))
+        await browser.read(watch(group, type=int, since=0))
+    assert browser.seen == ["reset"]
