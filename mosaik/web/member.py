@@ -80,7 +80,7 @@ class Member(Generic[C, Q, R]):
             yield
             return
         if has_parent_node():
-            client = Client.from_config(machine=self._machine())
+            client: Client[C, Q, R] = Client.from_config(machine=self._machine())
             self._group = client
             try:
                 yield

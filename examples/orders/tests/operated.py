@@ -1,14 +1,23 @@
 """The application, with endpoints through which the tests watch and upgrade a node."""
 
+from typing import Any
+
 import msgspec
 from api import app, member
 from fastapi import Response
 from shop import Shop
 
+from mosaik import Group
+
+
+def embedded() -> Group[Any, Any, Any]:
+    assert isinstance(member.group, Group)
+    return member.group
+
 
 @app.get("/status")
 async def status() -> Response:
-    report = await member.group.inspect()
+    report = await embedded().inspect()
     return Response(msgspec.json.encode(report), 200 if report.online else 503)
 
 
@@ -19,4 +28,4 @@ async def backlog() -> int:
 
 @app.post("/upgrade")
 async def upgrade() -> int:
-    return await member.group.upgrade()
+    return await embedded().upgrade()

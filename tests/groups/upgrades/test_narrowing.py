@@ -198,7 +198,7 @@ def test_leader_maintains_the_recorded_index_whatever_it_declares() -> None:
 def test_property_for_which_no_rule_exists_is_refused() -> None:
     old, new = (StateSchema({"it": Attribute(is_optional=each)}) for each in (False, True))
     (change,) = compare.compare("Shop", old, new, History(), 1)
-    assert judge(change, 1, lambda *_: "").verdict is Verdict.NEEDS_MARK
+    assert judge(change, 1, lambda _tag, _name: "").verdict is Verdict.NEEDS_MARK
 
 
 _narrower = partial(test_narrower_code_fails_only_the_calls_that_meet_a_wide_value, READS[0])

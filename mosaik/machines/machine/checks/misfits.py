@@ -7,7 +7,6 @@ each field or member that it has.
 from collections.abc import Hashable, Iterator, Mapping
 from functools import reduce
 from itertools import cycle
-from operator import or_
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -182,15 +181,15 @@ class Inspector:
             *parts, option = parts
             if isinstance(option, Stored) and (lacking := self.lacking_factory(option.header)):
                 found[option] = Misfit(lacking)
-        places = [(_ANYTHING, path)]
+        places: list[tuple[Type, str]] = [(_ANYTHING, path)]
         if isinstance(of, Container):
             places = [
                 (it, path + step) for it, step in zip(of.arguments, steps_of(of), strict=True)
             ]
         if kind in MAPPINGS:
             places = [places[0]] * (len(parts) // 2) + [places[-1]] * (len(parts) // 2)
-        for at, (part, place) in enumerate(zip(parts, cycle(places))):
-            yield (value, at), part, *place
+        for at, (part, (declared, where)) in enumerate(zip(parts, cycle(places))):
+            yield (value, at), part, declared, where
 
     def lacking_factory(self, header: Header) -> str:
         """Name the factory of a `defaultdict` if the schema lacks it, or return ""."""
@@ -252,7 +251,7 @@ def _has_member(cls: Class, stored: Stored, only: str = "") -> bool:
 def _has_value(cls: Class, value: Any) -> bool:
     values = [each.value for each in cls.members.values()]
     if cls.kind is ClassKind.FLAG and isinstance(value, int):
-        return not value & ~reduce(or_, (int(it) for it in values if it.isdigit()), 0)
+        return not value & ~reduce(int.__or__, (int(it) for it in values if it.isdigit()), 0)
     return ("" if value is None else repr(value)) in values
 
 

@@ -191,7 +191,7 @@ class _Describer:
     def _alternatives(self, of: Any, aliases: tuple[Any, ...]) -> Iterator[Alternative]:
         """`aliases` are those that enclose this part. One that contains itself ends in `Any`."""
         origin, arguments = get_origin(of) or of, get_args(of)
-        if isinstance(of, TypeVar) and of in (variables := _variables_of(self._owner)):
+        if isinstance(origin, TypeVar) and origin in (variables := _variables_of(self._owner)):
             yield Variable(variables.index(of))
         elif (meaning := unaliased(of)) is not of:
             yield from (ANY,) if of in aliases else self._type(meaning, (*aliases, of))

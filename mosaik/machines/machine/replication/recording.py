@@ -13,7 +13,7 @@ Every later record carries a default over if its part is in force, or if the row
 `pending_defaults`. The exception is one that the new type does not allow, which `Transition` writes out.
 """
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from typing import Final, TypeVar
 
@@ -191,7 +191,7 @@ def _encoded(
     return replace(schema.defaults, attributes=attributes, fields=by_tag)
 
 
-def _within_limit(values: Mapping[K, bytes], recorded: Container[K]) -> dict[K, bytes]:
+def _within_limit(values: Mapping[K, bytes], recorded: Collection[K]) -> dict[K, bytes]:
     """Return the values that are `recorded` already, and as many of the smallest others as fit."""
     chosen: dict[K, bytes] = {}
     room = _MAX_NEW_BYTES

@@ -36,7 +36,7 @@ class Size(Enum):
 
 def runner(of: Any) -> Any:
     class Holder(Machine, name="holder"):
-        x: of | None = None
+        x: of | None = None  # pyright: ignore[reportInvalidTypeForm]
 
     return Holder()._mosaik_runner
 
@@ -88,7 +88,7 @@ def test_long_cycle_is_searched_to_its_end() -> None:
     last: Link[Any] = Link(1)
     first = last
     for _ in range(3000):
-        first = Link(1, first)
+        first = Link[Any](1, first)
     last.next = first
     assert not misfit(Link[int | None], Link[int], first)
     last.note = None
