@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from mosaik.config import Config
+from mosaik.config import PATH_VARIABLE, Config
 from mosaik.errors import ConfigError
 from mosaik.transport.address import HostPort
 
@@ -28,6 +28,8 @@ _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing
 class _ParentNode(msgspec.Struct, frozen=True):
     config_file: str | None
     arguments: dict[str, Any]
+    #: The ``MOSAIK_CONFIG`` that the command inherits. Another value is the command's own choice.
+    inherited_file: str | None = None
 
 
 def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -42,7 +44,7 @@ def client_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
 
 def describe_node(config_file: str | None, arguments: Mapping[str, Any]) -> dict[str, str]:
     """Return the environment variables for the command of a node with this file and these overrides."""
-    node = _ParentNode(config_file, client_arguments(arguments))
+    node = _ParentNode(config_file, client_arguments(arguments), os.environ.get(PATH_VARIABLE))
     return {_VARIABLE: msgspec.json.encode(node).decode()}
 
 
@@ -52,11 +54,25 @@ def has_parent_node() -> bool:
 
 
 def load_client_config(path: str | os.PathLike[str] | None) -> Config:
-    """Like `Config.load`, but without a path, the settings of the parent node come first."""
+    """Like `Config.load`, but without a path, the settings of the parent node come first.
+
+    A ``MOSAIK_CONFIG`` that was set for the command alone counts as a path. It may name a credential
+    with fewer rights, or another cluster.
+    """
     if path is not None or not has_parent_node():
         return Config.load(path)
     try:
         node = msgspec.json.decode(os.environ[_VARIABLE], type=_ParentNode)
     except msgspec.MsgspecError as error:
         raise ConfigError(f"{_VARIABLE} is invalid; only `mosaik node` may set it") from error
+    if (named := os.environ.get(PATH_VARIABLE)) and not _is_file_of(node, named):
+        return Config.load(named)
     return Config.load(node.config_file, arguments=node.arguments)
+
+
+def _is_file_of(node: _ParentNode, path: str) -> bool:
+    if path == node.inherited_file:
+        return True
+    return node.config_file is not None and os.path.realpath(path) == os.path.realpath(
+        node.config_file
+    )

@@ -30,3 +30,20 @@ def test_command_gets_the_local_address_and_its_ticket_but_no_password(
     assert settings["bootstrap"] == ("127.0.0.1:3", "other:2")
     assert [each.data for each in settings["tickets"]()] == [b"for the client"]
     assert read_settings(load_client_config(path))["bootstrap"] == ("public:1", "other:2")
+
+
+def test_file_that_the_command_names_in_its_environment_replaces_the_nodes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "node.toml").write_text(CONFIG)
+    (tmp_path / "client.toml").write_text(CONFIG.replace("group.key", "reader.key"))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MOSAIK_CONFIG", "inherited.toml")
+    variables = describe_node(str(tmp_path / "node.toml"), {"network.listen": "0.0.0.0:3"})
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    for file in ("inherited.toml", "node.toml"):
+        monkeypatch.setenv("MOSAIK_CONFIG", file)
+        assert list(load_client_config(None).network.advertise) == ["127.0.0.1:3"]
+    monkeypatch.setenv("MOSAIK_CONFIG", "client.toml")
+    assert load_client_config(None).group.key_file == "reader.key"
