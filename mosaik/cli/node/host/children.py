@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -14,6 +15,8 @@ import msgspec
 
 from mosaik._system.process_tree import ProcessTree
 from mosaik.cli.node.host.protocol import Launch, Notice, Request
+
+_logger: Final = logging.getLogger("mosaik.node")
 
 #: Seconds between two looks at processes that were asked to exit. They need not be children of this one.
 _POLL_INTERVAL: Final = 0.05
@@ -91,10 +94,16 @@ class MemberProcess(Child):
                 return Notice(notice)
         return None
 
-    async def stop(self) -> None:
-        """Let the member stop in order, and wait for that."""
+    async def stop(self, timeout: float) -> None:
+        """Let the member stop in order. Kill it after ``timeout`` seconds, as an init system would."""
         self._close_input()
-        await asyncio.wait([self.exited])
+        await asyncio.wait([self.exited], timeout=timeout)
+        if not self.exited.done():
+            _logger.warning(
+                "the member has not stopped within %g s, so it is killed; look for a command that "
+                "does not return, or for a thread that lacks daemon=True",
+                timeout,
+            )
         await self.kill()
 
     def _write(self, line: bytes) -> None:

@@ -5,6 +5,8 @@ Theory of operation
 Each scan records a digest for the files that are new in `sys.modules`, which covers a task's late imports.
 Later scans read a file again if its metadata has changed. Only the content counts, so a new release
 directory with the same code is no change. The paths lead through ``current``, because `sys.path` does.
+A relative ``PYTHONPATH`` or ``Path(__file__).resolve()`` bypasses that link. A module that was found in this
+way ties the process to its release, so it counts as changed once the link has moved.
 
 A file is first read some time after its import. If it was written since the scan before, the imported
 content is unknown, and the file counts as changed. That may cost a restart, but misses no deploy.
@@ -16,6 +18,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from importlib.util import cache_from_source
 from threading import Lock
 from typing import Final, NamedTuple
 
@@ -31,9 +34,15 @@ class Stamp(NamedTuple):
 
 
 class CodeFiles:
-    """The code of this process. Create it before the application is imported."""
+    """The code of this process. Create it before the application is imported.
 
-    def __init__(self) -> None:
+    Args:
+        directory: The working directory, with the links by which it was entered.
+    """
+
+    def __init__(self, directory: str = os.curdir) -> None:
+        self._directory: Final = directory
+        self._release: Final = os.getcwd()
         self._lock: Final = Lock()
         self._scanned_ns = time.time_ns()
         #: By path, the digest of what was imported, or None if that is unknown.
@@ -49,16 +58,21 @@ class CodeFiles:
                 is_unknown = previous_ns <= _stamp(path).written_ns <= time.time_ns()
                 self._imported[path] = None if is_unknown else digest
             changed: dict[str, Stamp] = {}
+            has_moved = os.path.realpath(self._directory) != os.path.realpath(self._release)
             for path, imported in self._imported.items():
                 stamp, digest = self._read(path)
-                if digest != imported:
+                if digest != imported or (has_moved and path.startswith(self._release + os.sep)):
                     changed[path] = stamp
             return changed
 
     def _read(self, path: str) -> tuple[Stamp, bytes]:
         stamp = _stamp(path)
-        if path not in self._on_disk or self._on_disk[path][0] != stamp:
-            self._on_disk[path] = (stamp, _digest(path))
+        known = self._on_disk.get(path)
+        if known is None or known[0] != stamp:
+            digest = _digest(path)
+            self._on_disk[path] = (stamp, digest)
+            if known is not None and known[1] != digest:
+                _discard_bytecode(path)
         return self._on_disk[path]
 
 
@@ -72,6 +86,12 @@ def _module_files() -> Iterator[str]:
                 has_standard_name and path.startswith(_STANDARD_LIBRARY)
             ):
                 yield path
+
+
+def _discard_bytecode(path: str) -> None:
+    """Python would use it after an edit that keeps the file's size and its time in whole seconds."""
+    with suppress(OSError):
+        os.unlink(cache_from_source(path))
 
 
 def _stamp(path: str) -> Stamp:

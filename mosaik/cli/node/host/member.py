@@ -51,7 +51,7 @@ class _Supervised(Controls):
         self.load: Final = partial(load_config, launch.config_file, launch.arguments)
         self._launch: Final = launch
         self._notify: Final = EventWriter().report
-        self._files: Final = CodeFiles()
+        self._files: Final = CodeFiles(launch.directory)
         self._code_names: Final = _code_names(self.load())
         self._may_start: Final = asyncio.Event()
         self._reading: asyncio.Task[None]
@@ -89,7 +89,8 @@ class _Supervised(Controls):
             from mosaik.cli.node.host.check import check_successor  # Slow to import.
 
             arguments = client_arguments(self._launch.arguments)
-            await check_successor(load_config(self._launch.config_file, arguments))
+            config = load_config(self._launch.config_file, arguments)
+            await check_successor(config, may_lose_data=self._launch.reloads)
             self._notify(Notice.ACCEPTED)
             await self._may_start.wait()
 

@@ -19,7 +19,8 @@ A deploy has four steps, and only one deploy runs at a time:
 3. The member stops, and the successor opens the data directory. So the code that was checked is the code
    that runs, and the time for its imports is no downtime.
 4. The command gets SIGHUP, unless an edit has caused the deploy. A development server notices edits
-   itself, and would die of the signal.
+   itself, and would die of the signal. If another deploy is waiting, the signal waits for that one,
+   because the workers would load its files before they have been checked.
 """
 
 import asyncio
@@ -48,11 +49,13 @@ from mosaik.transport.address import HostPort
 
 _logger: Final = logging.getLogger("mosaik.node")
 
+#: Seconds after which the log tells that a deploy waits for the old member.
+_ANSWER_TIMEOUT: Final = 30.0
 #: Seconds in which a successor must import and check its code.
 _CHECK_TIMEOUT: Final = 120.0
 #: Seconds for which the command's SIGHUP waits for the successor to catch up.
 _ONLINE_TIMEOUT: Final = 60.0
-#: Seconds between SIGTERM and SIGKILL, if the supervisor itself ends the command's processes.
+#: Seconds until SIGKILL, if the supervisor itself ends the member or the command's processes.
 _STOP_TIMEOUT: Final = 30.0
 #: Seconds between two searches for orphans that have exited.
 _REAP_INTERVAL: Final = 0.5
@@ -75,6 +78,7 @@ def run_host(
         )
     configure_logging(config.logging)
     arguments = arguments | _fixed_settings(config)
+    _warn_of_data_in_release(directory, arguments["network.data_dir"])
     if key_file := arguments.get("group.key_file"):  # The command may change its directory.
         arguments["group.key_file"] = os.path.join(directory, key_file)
     launch = Launch(
@@ -102,6 +106,18 @@ def _fixed_settings(config: Config) -> dict[str, str | None]:
         "network.data_dir": data_dir and _resolve_links(data_dir),
         "storage.url": config.storage.url,
     }
+
+
+def _warn_of_data_in_release(directory: str, data_dir: str | None) -> None:
+    release = os.path.realpath(directory)
+    if data_dir and os.path.islink(directory) and data_dir.startswith(release + os.sep):
+        _logger.warning(
+            "the data directory %s is inside the release that %s points to. A restart in another "
+            "release would begin an empty node, and deleting this one deletes the data. Stop the "
+            "node, move the directory, and set an absolute data_dir",
+            data_dir,
+            directory,
+        )
 
 
 def _resolve_links(path: str) -> str:
@@ -164,7 +180,7 @@ class _Supervisor:
         await self._command.terminate(_STOP_TIMEOUT)  # A shell may have left the server running.
         if self._is_stopping:
             self._member.send(Request.SHUT_DOWN)
-        await self._member.stop()
+        await self._member.stop(_STOP_TIMEOUT)
         return self._command.exited.result() or self._member.exited.result()
 
     def _on_signal(self, signum: int) -> None:
@@ -200,12 +216,14 @@ class _Supervisor:
             self._deploy_requested.clear()
             hangup, self._hangup = self._hangup, None
             if await self._deploy() and hangup is not None and not self._is_stopping:
-                self._forward(hangup)
+                if self._deploy_requested.is_set():
+                    self._hangup = hangup
+                else:
+                    self._forward(hangup)
 
     async def _deploy(self) -> bool:
         """Return True if the member runs the code on disk afterwards."""
-        self._member.send(Request.RELOAD)
-        answer = await self._member.receive(Notice.CHANGED, Notice.UNCHANGED)
+        answer = await self._reload_member()
         if answer is None or self._is_stopping:
             return False
         if answer is Notice.UNCHANGED:
@@ -218,15 +236,36 @@ class _Supervisor:
             )
             return False
         self._member.exited.remove_done_callback(self._on_member_exit)
-        await self._member.stop()
+        await self._member.stop(_STOP_TIMEOUT)
         self._children.remove(self._member)
         self._promote(successor)
         successor.send(Request.START)
-        with suppress(TimeoutError):  # The workers' calls wait, or go to the other members.
+        try:
             if not await asyncio.wait_for(successor.receive(Notice.ONLINE), _ONLINE_TIMEOUT):
                 return False
-        _logger.info("the new code is deployed", extra={"event": "deployed"})
+        except TimeoutError:  # The workers' calls wait, or go to the other members.
+            _logger.warning(
+                "the member runs the new code, but is not online after %g s; see `mosaik status` "
+                "before you deploy to another host",
+                _ONLINE_TIMEOUT,
+                extra={"event": "deploy_offline"},
+            )
+        else:
+            _logger.info("the new code is deployed", extra={"event": "deployed"})
         return True
+
+    async def _reload_member(self) -> Notice | None:
+        """Return whether the member's code has changed, or None if it has exited."""
+        self._member.send(Request.RELOAD)
+        warning = asyncio.get_running_loop().call_later(
+            _ANSWER_TIMEOUT,
+            _logger.warning,
+            "the member does not answer, so the deploy waits; if it hangs, restart `mosaik node`",
+        )
+        try:
+            return await self._member.receive(Notice.CHANGED, Notice.UNCHANGED)
+        finally:
+            warning.cancel()
 
     async def _start_successor(self) -> MemberProcess | None:
         """Return a waiting member with the new code, or None after the reason has been logged."""
@@ -237,7 +276,9 @@ class _Supervisor:
             return None
         try:
             if await asyncio.wait_for(successor.receive(Notice.ACCEPTED), _CHECK_TIMEOUT):
-                return successor
+                if not self._is_stopping:
+                    return successor
+                _logger.warning("the command is stopping, and its last requests need the member")
         except TimeoutError:
             _logger.warning("importing and checking the new code took over %g s", _CHECK_TIMEOUT)
         await successor.kill()

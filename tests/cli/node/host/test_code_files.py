@@ -1,13 +1,17 @@
 """`CodeFiles` compares the imported modules with their files."""
 
+import os
+import py_compile
 import sys
 import time
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import pytest
 
 from mosaik.cli.node.host.code_files import CodeFiles
+from tests.platforms import needs_posix
 
 
 @pytest.fixture
@@ -40,3 +44,21 @@ def test_edit_between_an_import_and_the_next_scan_counts_as_a_change(
     time.sleep(0.05)
     file.write_text("a = 2")
     assert str(file) in files.scan()
+
+
+@needs_posix("a ctime that tells of a change")
+def test_edit_that_keeps_size_and_time_is_not_hidden_by_cached_bytecode(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = CodeFiles()
+    os.utime(file, (1, 1))
+    py_compile.compile(str(file))
+    monkeypatch.setitem(sys.modules, "late", SimpleNamespace(__file__=str(file)))
+    files.scan()
+    time.sleep(0.05)
+    file.write_text("a = 2")
+    os.utime(file, (1, 1))
+    files.scan()
+    module = ModuleType("late")
+    SourceFileLoader("late", str(file)).exec_module(module)
+    assert module.a == 2

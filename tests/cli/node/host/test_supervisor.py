@@ -65,6 +65,21 @@ class Shop(Machine, name="shop"):
         return self.total
 """
 NEW_SHOP = SHOP.replace("+= 1", "+= 100")
+#: Its import lasts for as long as the file `gate` exists.
+SLOW_SHOP = f"""{NEW_SHOP}
+import pathlib, time
+gate = pathlib.Path("../gate")
+gate.touch()
+while gate.exists():
+    time.sleep(0.05)
+"""
+IMPATIENT_MOSAIK = """
+from mosaik.cli import main
+from mosaik.cli.node.host import supervisor
+supervisor._STOP_TIMEOUT = supervisor._ANSWER_TIMEOUT = 1
+supervisor._ONLINE_TIMEOUT = 0
+raise SystemExit(main())
+"""
 #: Prints the value of each line of its input. After SIGTERM, it serves until the input ends.
 APPLICATION = """
 import asyncio, os, signal, subprocess, sys
@@ -124,11 +139,14 @@ class Host:
         self.directory = (self.root / "next").replace(self.root / "current")
 
     def start(
-        self, *options: str, command: Sequence[str] = (sys.executable, "-c", APPLICATION)
+        self,
+        *options: str,
+        command: Sequence[str] = (sys.executable, "-c", APPLICATION),
+        program: Sequence[str] = ("-m", "mosaik"),
     ) -> None:
         with (self.root / "log").open("a") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "mosaik", "node", *options, "--", *command],
+                [sys.executable, *program, "node", *options, "--", *command],
                 cwd=self.directory,
                 env=os.environ | {"PWD": str(self.directory)},
                 stdin=subprocess.PIPE,
@@ -157,6 +175,13 @@ class Host:
         self.process.send_signal(signal.SIGHUP)
         until(lambda: results.search(self.log, start), TIMEOUT)
         return str(results.findall(self.log, start)[0])
+
+    def begin_slow_deploy(self, name: str) -> Path:
+        """Return the file whose removal lets the successor finish its import."""
+        self.release(name, SLOW_SHOP)
+        self.process.send_signal(signal.SIGHUP)
+        until((self.root / "gate").exists, TIMEOUT)
+        return self.root / "gate"
 
     def wait_for_signal(self, name: str, count: int = 1) -> None:
         until(lambda: int(self.ask(f"signals.count({name!r})")) >= count, TIMEOUT)
@@ -189,6 +214,7 @@ def test_sighup_deploys_only_changed_code_that_the_group_accepts(host: Host) -> 
     host.release("one")
     host.start("--leave-on-shutdown")
     assert host.ask("add()") == "1"
+    assert "is inside the release" in host.log
     first = host.member
 
     host.release("same")
@@ -221,6 +247,10 @@ def test_faulty_releases_are_refused_while_keys_are_reloaded(host: Host) -> None
         "SyntaxError": (SHOP + "(", CONFIG),
         "cannot run the setup": (SHOP, CONFIG.replace(":configure", ":missing")),
         "is not TOML": (SHOP, CONFIG + "["),
+        "missing.key": (
+            NEW_SHOP,
+            CONFIG.replace("[storage]", '[storage]\nencryption_key_file = "missing.key"'),
+        ),
         "another id": (
             NEW_SHOP,
             CONFIG.replace("[consensus]", "[consensus]\nelection_timeout = 7"),
@@ -327,3 +357,81 @@ def test_command_and_deploy_use_the_clients_ticket(host: Host) -> None:
     (directory / "shop.py").write_text(NEW_SHOP)
     assert host.deploy() == "deployed"
     assert host.ask("add()") == "101"
+
+
+@pytest.mark.slow
+@needs_signals
+def test_broken_release_during_a_deploy_does_not_reach_the_workers(host: Host) -> None:
+    host.release("one")
+    host.start()
+    assert host.ask("add()") == "1"
+    gate = host.begin_slow_deploy("good")
+    host.release("broken", SHOP + "(")
+    host.process.send_signal(signal.SIGHUP)
+    gate.unlink()
+    until(lambda: "code is refused" in host.log, TIMEOUT)
+    assert (host.ask("add()"), host.ask("signals")) == ("101", "[]")
+
+
+@pytest.mark.slow
+@needs_signals
+def test_sigterm_during_the_check_keeps_the_old_member_for_the_last_requests(host: Host) -> None:
+    host.release("one")
+    host.start()
+    assert host.ask("add()") == "1"
+    gate = host.begin_slow_deploy("new")
+    host.process.terminate()
+    host.wait_for_signal("SIGTERM")
+    gate.unlink()
+    until(lambda: re.search("code is (refused|deployed)", host.log), TIMEOUT)
+    assert host.ask("add()") == "2"
+    assert host.finish() == 7
+
+
+@pytest.mark.slow
+@needs_signals
+def test_deploy_that_would_erase_the_only_log_in_memory_is_refused(host: Host) -> None:
+    host.start("--storage", "memory")
+    assert host.ask("add()") == "1"
+    (host.directory / "shop.py").write_text(NEW_SHOP)
+    assert (host.deploy(), host.ask("add()")) == ("refused", "2")
+    assert "only in this member's memory" in host.log
+
+
+@pytest.mark.slow
+@needs_signals
+def test_member_that_hangs_is_reported_and_holds_up_no_deploy_or_stop(host: Host) -> None:
+    thread = "    import threading\n    threading.Thread(target=threading.Event().wait).start()"
+    (host.directory / "boot.py").write_text(BOOT + thread)
+    host.start(program=["-c", IMPATIENT_MOSAIK])
+    assert host.ask("add()") == "1"
+    (host.directory / "shop.py").write_text(NEW_SHOP)
+    host.process.send_signal(signal.SIGHUP)
+    host.wait_for_signal("SIGHUP")
+    assert host.ask("add()") == "101"
+    assert "is not online" in host.log
+    assert "code is deployed" not in host.log
+
+    start = len(host.log)
+    os.kill(host.member, signal.SIGSTOP)
+    host.process.send_signal(signal.SIGHUP)
+    until(lambda: "does not answer" in host.log[start:], TIMEOUT)
+    assert host.finish() == 7
+
+
+@pytest.mark.slow
+@needs_signals
+def test_release_is_deployed_if_its_modules_were_found_by_a_resolved_path(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def release(name: str, shop: str) -> None:
+        host.release(name, shop)
+        os.renames(host.directory / "shop.py", host.directory / "src/shop.py")
+
+    monkeypatch.setenv("PYTHONPATH", "src", prepend=os.pathsep)
+    release("one", SHOP)
+    host.start()
+    assert host.ask("add()") == "1"
+    release("two", NEW_SHOP)
+    assert (host.deploy(), host.ask("add()")) == ("deployed", "101")
+    assert host.deploy() == "unchanged"
