@@ -1,7 +1,7 @@
 """`GroupHandle`, the type of a handle that may be a `Group` or a `Client`."""
 
 from collections.abc import Sequence
-from typing import Protocol, TypeVar, overload
+from typing import Any, Protocol, TypeVar, overload
 
 from mosaik._util.validation import Seconds
 from mosaik.coordination.target import Target
@@ -41,6 +41,11 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
     def execute(
         self, command: C_contra, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
     ) -> Pending[Applied[R]]: ...
+    def execute(
+        self, command: Any, *, timeout: Seconds | None = ..., idempotency_key: str | None = ...
+    ) -> Pending[Any]:
+        """Replicate a command, as `Group.execute` does."""
+        ...
 
     @overload
     def execute_many(
@@ -50,6 +55,11 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
     def execute_many(
         self, commands: Sequence[C_contra], *, timeout: Seconds | None = ...
     ) -> Pending[AppliedRange[R]]: ...
+    def execute_many(
+        self, commands: Sequence[Any], *, timeout: Seconds | None = ...
+    ) -> Pending[Any]:
+        """Replicate several commands, as `Group.execute_many` does."""
+        ...
 
     @overload
     def query(
@@ -57,6 +67,9 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
     ) -> Pending[T]: ...
     @overload
     def query(self, query: Q_contra, consistency: Consistency = ...) -> Pending[R]: ...
+    def query(self, query: Any, consistency: Consistency = ...) -> Pending[Any]:
+        """Read the state, as `Group.query` does."""
+        ...
 
     @overload
     def query_at(
@@ -66,3 +79,6 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
     def query_at(
         self, query: Q_contra, consistency: Consistency = ...
     ) -> Pending[QueryResultAt[R]]: ...
+    def query_at(self, query: Any, consistency: Consistency = ...) -> Pending[Any]:
+        """Read the state and its position, as `Group.query_at` does."""
+        ...
