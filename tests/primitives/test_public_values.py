@@ -26,7 +26,7 @@ import mosaik
 from mosaik import Applied, ConsensusConfig, Digest, GroupKey, SnapshotPolicy, Table, tickets
 from mosaik.coordination import Key, Put, Range, Transaction
 from mosaik.discovery import Catalog, DiscoveryConfig
-from mosaik.encoding.records import Since
+from mosaik.encoding.records import Since, StoredAs
 from mosaik.groups import AppliedRange
 from mosaik.primitives.entry import EntryKind, seal
 from mosaik.primitives.hard_state import LogId
@@ -65,6 +65,7 @@ SAMPLES: dict[Any, Any] = {
         Put("key", b"value", ttl=3),
         Transaction((Key("key").exists,), (Range("key"),)),
         Since(2),
+        StoredAs("fax"),
         datetime(2026, 3, 1, tzinfo=UTC),
         GroupKey.from_secret("secret"),
         StorageURL.parse("sqlite:///log.db?mode=fast"),

@@ -148,7 +148,9 @@ BUGS: Final[dict[str, Change]] = {
     "keeps old entries": skips(Tracker._delete),
     "keeps entries of a replaced source": edits(Tracker._clear, "self._table.clear()", "pass"),
     "overwrites a duplicate": edits(Tracker._insert, "table.rows.get(place) is not None", "False"),
-    "misses a swap of attributes": edits(Tracker._follow_rows, " == self._index.source", ""),
+    "misses a swap of attributes": edits(
+        Tracker._follow_rows, " == self._index.definition.source", ""
+    ),
     "misses an undone write": edits(Elements._reverse_write, "self._journal is not None", "False"),
     "misses a later read": edits(Elements.value, "self._journal is not None", "False"),
     "misses clear()": edits(Elements.clear, "self._journal = None", "pass"),

@@ -371,7 +371,7 @@ def test_status_names_the_timer_that_holds_up_a_removal() -> None:
         group.execute(group.nodes[0], OLD.hold("timer", pager="1"))
         group.deploy(MARKED, *group.nodes)
         leader: Any = cluster.group(cluster.leader)
-        assert "the timer 'timer' holds" in leader._running.host.activation.failure.error
+        assert "the timer 'timer' holds" in leader._running.host.activation.failure.summary
         assert group.execute(cluster.leader, MARKED.put("a", pager="1")) == ["a"]
         cluster.run_for(UNTIL_TIMER)
         cluster.run(cluster.leader, leader.upgrade())

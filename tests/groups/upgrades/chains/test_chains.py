@@ -117,7 +117,7 @@ BUGS: Final[dict[str, tuple[Change, Run, int, str]]] = {
         "not refused",
     ),
     "an attribute with data may be removed": (
-        edits(RowsCode.require_state, "name not in own", "False"),
+        edits(RowsCode.require_state, "name not in state.attributes", "False"),
         run_harness_chain,
         318,
         "not refused",
