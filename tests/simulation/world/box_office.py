@@ -162,6 +162,10 @@ class BoxOffice(Machine, tasks=[deliver]):
         for number in seats:
             with suppress(CodecError):
                 seats[number] = _describe_seat(number, self.seats[number])
+        view: Any = self.seats
+        view._elements.access.failure = (
+            None  # Catching the error does not save an application's call.
+        )
         return tuple(seats.values())
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:
