@@ -203,3 +203,19 @@ async def test_group_starts_from_code_with_and_without_a_mark(
     for node in members:
         await node.group.when().online()
         await run_on(node, "self.orders['a'] = Order(1)")
+
+
+@pytest.mark.parametrize("newer", [0, 1])
+@pytest.mark.timeout(60)
+async def test_first_migration_stores_no_attribute_that_a_member_lacks(
+    nodes: Nodes, newer: int
+) -> None:
+    shared = version(2), migration("getattr(self, 'it', 0)")
+    old, new = release(*shared), release(*shared, attribute("it: int = 1"))
+    members = sorted([await nodes.add(), await nodes.add()], key=lambda it: it.peer)
+    for at, node in enumerate(members):
+        node.start((new if at == newer else old)(), bootstrap_expect=2, election_timeout=1.0)
+    for node in members:
+        await node.group.when().online()
+        await run_on(node, "pass")
+        assert "it" not in node.machine._mosaik_runner.rows.heads

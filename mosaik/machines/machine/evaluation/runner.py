@@ -591,9 +591,16 @@ class Runner:
         in_force = new.stored.attributes if may_index else {}
         indexed = {name: each for name, each in final.indexes.items() if name in in_force}
         transition = Transition(state, old, self._defaults, draft.rows, add, budget.check)
+        # A group's first migration may run under the record of another member's code.
+        is_foreign = (
+            record.version == self.record.version
+            and is_typed(record)
+            and read_record(record).schema not in (None, definition.state_schema)
+        )
 
         def migrating(retired_by: int, drops: int) -> Workspace:
-            schema = old.with_marks(version, definition.marked_schema(version, retired_by))
+            own = old.with_marks(version, definition.marked_schema(version, retired_by))
+            schema = old if is_foreign else own
             return Workspace(state, schema, self._defaults, drops, checks_writes=True)
 
         add(self._prepare_tasks(draft, record, context.time_ms))
