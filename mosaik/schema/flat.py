@@ -170,6 +170,7 @@ class _Lifter:
     def __init__(self, items: dict[str, str], code: StateSchema, version: int) -> None:
         self._items = items
         self._code = code
+        self._base_paths = [path for path in items if path.endswith("__base__")]
         self._forms = {
             _tag(path.removeprefix(_FORM)): text.split()
             for path, text in items.items()
@@ -239,9 +240,7 @@ class _Lifter:
         return Attribute(self._type(own.type, name), index=index, options=own.options)
 
     def _lift_key_bases(self, name: str, own: Attribute) -> None:
-        paths = [
-            it for it in self._items if it.startswith(f"{name}[key]") and it.endswith("__base__")
-        ]
+        paths = [it for it in self._base_paths if it.startswith(f"{name}[key]")]
         bases = ["" if it == "Enum" else it for path in paths for it in self._kinds(path)]
         for tag in key_classes(StateSchema({name: own})) & self._classes.keys():
             cls = self._classes[tag]

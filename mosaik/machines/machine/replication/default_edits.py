@@ -24,6 +24,7 @@ from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema import flat
 from mosaik.schema.change import SchemaChange, Verdict, needs_mark
+from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.stream import Writer, pack
 
@@ -36,22 +37,22 @@ def default_flaw(state: DeclaredState, schema: RowSchema, tag: str, name: str) -
     if not _is_fixed(each.field):
         return "its default varies"
     is_private = all(it.name != each.field.name for it in fields_of(each.cls))
-    is_saved = is_private or _encode(state, each.field.fixed_default())
+    is_saved = is_private or _encode(state.classes_for(None), each.field.fixed_default())
     return "" if is_saved else "its default cannot be saved"
 
 
 def edited_defaults(state: DeclaredState, schema: RowSchema) -> Iterator[SchemaChange]:
     """Yield each default of this code that differs from the recorded one, which stays."""
-    defaults = read_defaults(state, schema)
+    defaults, classes = read_defaults(state, schema), state.classes_for(None)
     for name in sorted(defaults.attributes.keys() - replaced_defaults(schema, defaults)):
         attribute = state.attributes[name]
         yield from _edit(
-            state, attribute.where, defaults.attributes[name], attribute.default, "groups"
+            classes, attribute.where, defaults.attributes[name], attribute.default, "groups"
         )
     for each in schema.fields():
         if each.key in defaults.fields and _is_fixed(each.field):
             name, own = f"{each.cls.__name__}.{each.field.name}", each.field.fixed_default()
-            yield from _edit(state, name, defaults.fields[each.key], own, "values")
+            yield from _edit(classes, name, defaults.fields[each.key], own, "values")
 
 
 def contradicted_defaults(
@@ -81,7 +82,8 @@ def contradicted_defaults(
             not each.is_in_force and each.field.retired == NEVER and field_mark(name) in stored
         )
         if is_used and recorded and check.find_in_default(tag, name, recorded):
-            own = _encode(state, each.field.fixed_default()) if _is_fixed(each.field) else b""
+            classes = state.classes_for(None)
+            own = _encode(classes, each.field.fixed_default()) if _is_fixed(each.field) else b""
             if not (own and check.find_in_default(tag, name, own)):
                 yield _contradiction(schema.code.label(tag, name), name)
 
@@ -129,17 +131,15 @@ def _fingerprint(state: DeclaredState, record: MachineRecord, default: Callable[
         return ""
 
 
-def _edit(
-    state: DeclaredState, name: str, old: Any, new: Any, scope: str
-) -> Iterator[SchemaChange]:
-    if _encode(state, old) != _encode(state, new):
+def _edit(classes: Classes, name: str, old: Any, new: Any, scope: str) -> Iterator[SchemaChange]:
+    if _encode(classes, old) != _encode(classes, new):
         edit = f"{reprlib.repr(old)} -> {reprlib.repr(new)}"
         yield SchemaChange(Verdict.FREE, f"default of {name}: {edit} (new {scope} only)")
 
 
-def _encode(state: DeclaredState, value: Any) -> bytes:
+def _encode(classes: Classes, value: Any) -> bytes:
     try:
-        return encode_value(state.classes_for(None), copy_value(value))
+        return encode_value(classes, copy_value(value))
     except UNSAVABLE:
         return b""
 
