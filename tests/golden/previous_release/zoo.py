@@ -260,7 +260,7 @@ SPECIMENS = [
     (Path, Path("a")),
     (PurePath, PurePosixPath("a"), Path("a")),
     (PurePosixPath | Path, PurePosixPath("a"), Path("a")),
-    (ipaddress.IPv4Address | ipaddress.IPv6Network, ipaddress.IPv4Address(1)),
+    (ipaddress.IPv6Address | ipaddress.IPv6Network, ipaddress.IPv6Address(1)),
     (Cursor, Cursor(1, 2)),
     (Digest, Digest.hash(b""), PeerId(bytes(32))),
     (Sku, Sku(b"a")),
