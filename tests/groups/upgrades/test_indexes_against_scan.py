@@ -145,6 +145,7 @@ BUGS: Final[dict[str, Change]] = {
     "takes equal times for the same": edits(
         Tracker._follow_fields, "is_not", "lambda a, b: a != b"
     ),
+    "takes equal entries for the same": edits(Tracker._replace, "is_same(old, new)", "old == new"),
     "keeps old entries": skips(Tracker._delete),
     "keeps entries of a replaced source": edits(Tracker._clear, "self._table.clear()", "pass"),
     "overwrites a duplicate": edits(Tracker._insert, "table.rows.get(place) is not None", "False"),

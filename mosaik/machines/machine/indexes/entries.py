@@ -9,31 +9,56 @@ from mosaik.state_machine.protocol.calls import preview
 from mosaik.state_machine.values.keys import table_place_of
 from mosaik.state_machine.values.table import Table
 
-#: A place in the index, the key at that place, and the key of the record.
-IndexEntry = tuple[bytes, Any, Any]
+#: A key of the index, and the key of the record.
+IndexEntry = tuple[Any, Any]
 
 
 def entry_of(index: DeclaredIndex, key: Any, record: Any) -> IndexEntry | None:
-    """Return None if the record is left out. Raise `TypeError` if a field cannot be a key."""
+    """Return None if the record is left out. Raise `TypeError` if it lacks a field."""
     parts: list[Any] = []
     try:
         for getter in index.getters:
             if (part := getter(record)) is None:
                 return None
             parts.append(part)
-        if not index.definition.is_unique:
-            parts.append(key)
-        indexed = parts[0] if len(parts) == 1 else tuple(parts)
-        return table_place_of(indexed), indexed, key
     except (AttributeError, TypeError) as error:
-        raise TypeError(
-            f"{index.where} cannot hold {index.definition.source}[{preview(key)}]: {error}"
-        ) from error
+        raise _cannot_hold(index, key, error) from error
+    if not index.definition.is_unique:
+        parts.append(key)
+    return parts[0] if len(parts) == 1 else tuple(parts), key
+
+
+def place_in(index: DeclaredIndex, entry: IndexEntry) -> bytes:
+    """Return the place of an entry. Raise `TypeError` if a field cannot be a key."""
+    try:
+        return table_place_of(entry[0])
+    except TypeError as error:
+        raise _cannot_hold(index, entry[1], error) from error
+
+
+def _cannot_hold(index: DeclaredIndex, key: Any, error: Exception) -> TypeError:
+    return TypeError(
+        f"{index.where} cannot hold {index.definition.source}[{preview(key)}]: {error}"
+    )
+
+
+def is_same(one: Any, other: Any) -> bool:
+    """Compare entries, or their parts, exactly.
+
+    Equality is not enough: an enum member may equal its value, and both times of a repeated hour are equal.
+    """
+    if one is other:
+        return True
+    if (cls := one.__class__) is not other.__class__:
+        return False
+    if cls is tuple:
+        return len(one) == len(other) and all(map(is_same, one, other))
+    return (cls is str or cls is int or repr(one) == repr(other)) and bool(one == other)
 
 
 def duplicate_error(index: DeclaredIndex, holder: Any, entry: IndexEntry) -> DuplicateKey:
     """Return the error for an entry whose place the record with the key `holder` has taken."""
-    _, value, key = entry
+    value, key = entry
     return DuplicateKey(
         f"{index.where} is unique, but {index.definition.source}[{preview(holder)}] and "
         f"{index.definition.source}[{preview(key)}] both have {preview(value)}. Change or remove one of them",
@@ -49,7 +74,8 @@ def scan(index: DeclaredIndex, source: Mapping[Any, Any]) -> Table[Any, Any]:
     for key, record in source.items():
         if (entry := entry_of(index, key, record)) is None:
             continue
-        if entry[1] in table:
-            raise duplicate_error(index, table[entry[1]], entry)
-        table[entry[1]] = key
+        place_in(index, entry)  # Its error names the record.
+        if entry[0] in table:
+            raise duplicate_error(index, table[entry[0]], entry)
+        table[entry[0]] = key
     return table
