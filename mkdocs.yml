@@ -80,6 +80,7 @@ nav:
       - how-to/join-a-group.md
       - how-to/run-tasks.md
       - how-to/index-records.md
+      - how-to/change-many-rows.md
       - how-to/upgrade-an-application.md
       - how-to/inspect-the-state.md
       - reference/types.md

@@ -53,7 +53,17 @@ if TYPE_CHECKING:
         GroupKey,
         SnapshotPolicy,
     )
-    from mosaik.machines import IndexOf, Local, Machine, Table, TaskRun, command, query, task
+    from mosaik.machines import (
+        IndexOf,
+        Local,
+        Machine,
+        Table,
+        TaskRun,
+        backfill,
+        command,
+        query,
+        task,
+    )
     from mosaik.network import Network
     from mosaik.primitives.encryption import EncryptionKey
     from mosaik.primitives.ids import Digest, PeerId
@@ -106,6 +116,7 @@ __all__ = [
     "UnexpectedStore",
     "Unknown",
     "__version__",
+    "backfill",
     "command",
     "query",
     "task",
@@ -142,6 +153,7 @@ _HOMES = {
     "SnapshotPolicy": _GROUPS,
     "Term": _CURSOR,
     "Unknown": "mosaik.state_machine.values.unknown",
+    "backfill": _MACHINES,
     "command": _MACHINES,
     "query": _MACHINES,
     "task": _MACHINES,

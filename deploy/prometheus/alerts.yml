@@ -108,7 +108,7 @@ groups:
           description: "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 
       - alert: MosaikTimerFailing
-        expr: mosaik_problems{code="timer_failed"} > 0
+        expr: mosaik_problems{code=~"timer_failed|backfill_stopped|schema_work_stopped"} > 0
         for: 1m
         labels:
           severity: warning

@@ -91,6 +91,7 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     backup = waits(aio.Group[C, Q, R].backup)
     upgrade = waits(aio.Group[C, Q, R].upgrade, write_failure, is_open_ended=True)
     timers = waits(aio.Group[C, Q, R].timers, query_failure)
+    retry_timer = waits(aio.Group[C, Q, R].retry_timer, write_failure)
     cancel_timer = waits(aio.Group[C, Q, R].cancel_timer, write_failure)
     tasks = waits(aio.Group[C, Q, R].tasks, query_failure)
     retry_task = waits(aio.Group[C, Q, R].retry_task, write_failure)

@@ -412,6 +412,10 @@ class Operator:
         """Remove a timer of a `Machine`, and return whether there was one; see `Group.cancel_timer`."""
         return await self._change(operations.CancelTimer(check_key(key)), bool)
 
+    async def retry_timer(self, key: str) -> bool:
+        """Make a failed timer or backfill due, and return whether there was one; see `Group.retry_timer`."""
+        return await self._change(operations.RetryTimer(check_key(key)), bool)
+
     async def tasks(self, limit: int = 20, *, failed: bool = False) -> list[TaskReport]:
         """Return up to ``limit`` tasks of a `Machine`, or only ``failed`` ones; see `Group.tasks`."""
         request = operations.ListTasks(check_limit(limit), bool(failed))

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from mosaik.groups.key import GroupKey
     from mosaik.groups.manager import Groups
     from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
+    from mosaik.groups.runtime.machine.sweep_reports import SweepReport
     from mosaik.groups.runtime.machine.task_reports import TaskCounts, TaskReport
     from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
     from mosaik.groups.runtime.timers import TimerReport
@@ -90,6 +91,7 @@ __all__ = [
     "SnapshotPolicy",
     "SnapshotReport",
     "StorageStage",
+    "SweepReport",
     "TaskCounts",
     "TaskReport",
     "TicketValidator",
@@ -132,6 +134,7 @@ _HOMES = {
     "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",
     "SnapshotReport": "mosaik.groups.status",
     "StorageStage": "mosaik.groups.builder",
+    "SweepReport": "mosaik.groups.runtime.machine.sweep_reports",
     "TaskCounts": "mosaik.groups.runtime.machine.task_reports",
     "TaskReport": "mosaik.groups.runtime.machine.task_reports",
     "TicketValidator": "mosaik.tickets.validator",

@@ -33,7 +33,7 @@ from mosaik.groups.runtime.tasks import (
     release_tasks,
     retry_tasks,
 )
-from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
+from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers, retry_timer
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.tracing import trace_call
 from mosaik.groups.when import When
@@ -482,15 +482,16 @@ class Group(Generic[C, Q, R]):
         be undone: afterwards, older code stops with `GroupMismatch`, unless only commands were added.
         Calling it again is harmless.
 
-        It waits for as long as the leader runs `Machine.migrate`. Cancelling the wait does not stop
-        that. After a failed migration, each call tries once more.
+        It waits for as long as the leader checks rows, runs `Machine.migrate`, builds indexes and deletes
+        retired values, but not for a backfill that the migration starts. Cancelling the wait stops none of
+        that. After a failure, each call tries once more.
 
         Returns:
             The version in force.
 
         Raises:
             VersionNotInForce: Some members run other code or are not connected. The error names them.
-                Or `Machine.migrate` raised, or the leader has ``safe_mode``.
+                Or `Machine.migrate` raised, a row does not fit, or the leader has ``safe_mode``.
             OutcomeUnknown: No leader confirmed the upgrade in time. It may still happen.
             GroupTerminated: The group has ended on this node, or this handle is closed.
         """
@@ -511,10 +512,10 @@ class Group(Generic[C, Q, R]):
         return await list_timers(self._running, limit)
 
     async def cancel_timer(self, key: str) -> bool:
-        """Remove a timer of a `Machine` on every member, without running any of the machine's code.
+        """Remove a timer or a backfill of a `Machine` on every member, without running any of its code.
 
         Args:
-            key: The key that was passed to `Machine.schedule`.
+            key: The key that was passed to `Machine.schedule` or `MachineContext.start`.
 
         Returns:
             True if the timer was removed, or False if there was none.
@@ -525,6 +526,21 @@ class Group(Generic[C, Q, R]):
         """
         self._require_writable()
         return await cancel_timer(self._running, key)
+
+    async def retry_timer(self, key: str) -> bool:
+        """Try a failed timer or a stopped backfill again now, instead of after its delay.
+
+        Args:
+            key: The key that was passed to `Machine.schedule` or `MachineContext.start`.
+
+        Returns:
+            True if it is due now, or False if no failed timer has this key.
+
+        Raises:
+            VersionNotInForce: A member runs mosaik 0.11. The other errors are those of `cancel_timer`.
+        """
+        self._require_writable()
+        return await retry_timer(self._running, key)
 
     async def tasks(self, limit: int = 20, *, failed: bool = False) -> list[TaskReport]:
         """Return the pending and failed tasks of a `Machine`, in the order of enqueueing.

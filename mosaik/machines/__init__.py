@@ -16,7 +16,7 @@ from mosaik.machines.map import Map, string_map
 from mosaik.primitives.hard_state import LogId
 from mosaik.state_machine.noop import NoOp
 from mosaik.state_machine.protocol.calls import Command, Query
-from mosaik.state_machine.protocol.context import ApplyContext, MachineContext
+from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.events import Event
 from mosaik.state_machine.protocol.state_machine import Hasher, StateMachine
 from mosaik.state_machine.values.registration import register_type
@@ -25,6 +25,8 @@ from mosaik.state_machine.values.table import Table
 if TYPE_CHECKING:
     from mosaik.machines.key_value import KeyValue
     from mosaik.machines.machine.base import Machine
+    from mosaik.machines.machine.context import MachineContext
+    from mosaik.machines.machine.declarations.backfills import Backfill, backfill
     from mosaik.machines.machine.declarations.local import Local
     from mosaik.machines.machine.declarations.methods import command, query
     from mosaik.machines.machine.declarations.tasks import Task, TaskRequest, task
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ApplyContext",
+    "Backfill",
     "Command",
     "Counter",
     "Event",
@@ -51,6 +54,7 @@ __all__ = [
     "Task",
     "TaskRequest",
     "TaskRun",
+    "backfill",
     "command",
     "query",
     "register_type",
@@ -58,13 +62,17 @@ __all__ = [
     "task",
 ]
 
+_BACKFILLS = "mosaik.machines.machine.declarations.backfills"
 _METHODS = "mosaik.machines.machine.declarations.methods"
 _TASKS = "mosaik.machines.machine.declarations.tasks"
 _HOMES = {
+    "Backfill": _BACKFILLS,
+    "backfill": _BACKFILLS,
     "IndexOf": "mosaik.machines.machine.indexes.declaration",
     "KeyValue": "mosaik.machines.key_value",
     "Local": "mosaik.machines.machine.declarations.local",
     "Machine": "mosaik.machines.machine.base",
+    "MachineContext": "mosaik.machines.machine.context",
     "command": _METHODS,
     "query": _METHODS,
     "Task": _TASKS,

@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Generic, TypeVar, overload
+from math import inf
+from typing import Any, Final, Generic, TypeVar, cast, overload
 
 from mosaik.encoding.codec import Codec
 from mosaik.errors import (
@@ -21,6 +22,9 @@ from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
+from mosaik.machines.machine.sweeps.planning import awaited_sweep
+from mosaik.machines.machine.sweeps.slices import Pace
+from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, sweeps_in
 from mosaik.machines.machine.tasks.commands import FinishRun, StartTasks
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.primitives.machine_record import MachineRecord
@@ -42,6 +46,8 @@ _Factory = Callable[[], StateMachine[Any, Any, Any]]
 _START_MS: Final = 1_700_000_000_000
 #: The runs after which `run_tasks` takes the tasks for an endless chain.
 _MAX_RUNS: Final = 10_000
+#: Likewise for backfills, in log time.
+_MAX_SWEEP_MS: Final = 600_000
 
 
 class StateChanged(AssertionError):
@@ -105,6 +111,7 @@ class MachineHarness(Generic[C, Q, R]):
         self._runner = runner_of(self.machine)
         if self._runner is not None:
             self._runner.join(self._context, Budget)
+            self._runner.pace = Pace(seconds=inf)
             self._runner.on_modified = _report_modified
 
     def _apply(self, machine: Any, payload: bytes, context: ApplyContext) -> Any:
@@ -204,9 +211,44 @@ class MachineHarness(Generic[C, Q, R]):
         """
         end, runner = self.time_ms + round(seconds * 1000), self._runner
         while runner is not None and (timer := runner.next_timer()) and timer.due_ms <= end:
-            self.time_ms = max(self.time_ms, timer.due_ms)
-            self._execute_without_caller(FireTimer(timer.key))
+            self._fire_next_timer(runner)
         self.time_ms = end
+
+    def _fire_next_timer(self, runner: Runner) -> None:
+        timer = runner.next_timer()
+        assert timer is not None
+        self.time_ms = max(self.time_ms, timer.due_ms)
+        sweep, firing = find_sweep(runner.rows, timer.key), FireTimer(timer.key)
+        if sweep is None or sweep.is_finished:
+            self._execute_without_caller(firing)
+        else:
+            self.execute(cast("C", firing))  # Even a rejection stops it.
+
+    def run_backfills(self, rows: int | None = None) -> None:
+        """Let log time pass until each `backfill` and the command after it have run.
+
+        That takes a fraction of a second, in which other timers fire too. If a row raises, so does this.
+        As in a group, the backfill stays before that row, so call this again to go on.
+
+        Args:
+            rows: Return after so many rows, to test commands on half-done work.
+
+        Raises:
+            ConfigError: The backfills do not end.
+        """
+        if (runner := self._runner) is not None:
+            runner.pace.rows = inf if rows is None else rows
+            try:
+                self._run_sweeps(runner, lambda: runner.pace.rows > 0 and count_sweeps(runner.rows))
+            finally:
+                runner.pace.rows = inf
+
+    def _run_sweeps(self, runner: Runner, is_unfinished: Callable[[], object]) -> None:
+        end_ms = self.time_ms + _MAX_SWEEP_MS
+        while is_unfinished():
+            if self.time_ms > end_ms:
+                raise ConfigError("backfills are still running after 10 minutes of log time")
+            self._fire_next_timer(runner)
 
     def _execute_without_caller(self, command: Any) -> None:
         try:
@@ -284,16 +326,27 @@ class MachineHarness(Generic[C, Q, R]):
     def upgrade(self, version: int | None = None) -> None:
         """Bring a version into force, by default the machine's newest, and run its migrations.
 
-        It also puts the additions in force that `restart` has held back.
+        It also puts the additions in force that `restart` has held back. As in a group, a new version or a
+        retirement first waits for the backfills. Those that its migration starts wait for `run_backfills`.
 
         Raises:
             ConfigError: The version is older than the one in force, or newer than the machine, or
                 retires the command of a timer. Or a stored value does not fit a narrower type.
         """
-        target, record = self._target(version), self._record
-        if target > self.version or self._code.has_changes(record):
-            record = self._code.successor(record, target)
-        self._put_in_force(record)
+        target, runner = self._target(version), self._runner
+        if runner is not None and count_sweeps(runner.rows):
+            records = self._record, self._next_record(target)
+            self._run_sweeps(
+                runner, lambda: awaited_sweep(runner.definition, runner.rows, *records)
+            )
+        self._put_in_force(self._next_record(target))
+        if runner is not None:
+            self._run_sweeps(runner, lambda: _has_schema_work(runner))
+
+    def _next_record(self, version: int) -> MachineRecord:
+        if version > self.version or self._code.has_changes(self._record):
+            return self._code.successor(self._record, version)
+        return self._record
 
     def _target(self, version: int | None) -> int:
         target: int = self.machine.version if version is None else version
@@ -306,6 +359,9 @@ class MachineHarness(Generic[C, Q, R]):
     def _put_in_force(self, record: MachineRecord) -> None:
         if (runner := self._runner) is not None:
             draft = runner.fork()
+            draft.row_check = runner.row_check(draft.rows, record)
+            if draft.row_check is not None:
+                self._isolated(list[None], draft.row_check.start(draft.rows))
             for part in self._isolated(runner.prepare, draft, self._context(), record, Budget()):
                 runner.stage(part)
             runner.commit_staged()
@@ -376,6 +432,10 @@ class MachineHarness(Generic[C, Q, R]):
     def _require_unchanged(self, before: dict[str, str], subject: str) -> None:
         if changed := _differing(before, _state_of(self.machine)):
             raise StateChanged(f"{subject} changed {changed}")
+
+
+def _has_schema_work(runner: Runner) -> bool:
+    return any(sweep.kind is not SweepKind.BACKFILL for _, sweep in sweeps_in(runner.rows))
 
 
 def _describe_failure(command: object) -> str:

@@ -1,5 +1,7 @@
 """The commands that call `Operator`, other than ``mosaik status``."""
 
+import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -7,6 +9,7 @@ import click
 from mosaik._util.loops import run_in_thread
 from mosaik._util.validation import did_you_mean
 from mosaik.cli.cluster.connection import Exit, with_keys, with_operator
+from mosaik.cli.cluster.status import format_sweep
 from mosaik.cli.options import history_option, json_option
 from mosaik.cli.output import (
     QUARANTINED,
@@ -30,6 +33,7 @@ from mosaik.client.settings import Settings
 from mosaik.encoding.digest import short
 from mosaik.errors import MosaikError
 from mosaik.groups.config import SETTINGS
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
 from mosaik.groups.status import GroupReport, SnapshotReport
 
 
@@ -249,15 +253,46 @@ async def upgrade(operator: Operator, as_json: bool) -> None:
     """Put the additions and the machine version that every member has in force.
 
     This is needed only with auto_upgrade = false, or to repeat a migration that failed. It waits until the
-    migration ends. It cannot be undone: afterwards, a node refuses older code, unless only commands were
-    added.
+    migration has ended and the indexes are built, and shows their progress. It cannot be undone: afterwards,
+    a node refuses older code, unless only commands were added.
     """
     # The upgrade succeeds only if all members have the same changes, so any of them can list those.
     recorded = (await operator.status()).pending_changes
-    version = await operator.upgrade()
+    display = asyncio.create_task(_show_progress(operator))
+    try:
+        version = await operator.upgrade()
+    finally:
+        display.cancel()
+        await asyncio.wait([display])
     lines = [f"recorded {printable(each)}" for each in recorded]
     lines.append(f"machine version {version} is in force")
+    lines += map(format_sweep, await _sweeps(operator))
     print_result({"machine_version": version, "recorded": recorded}, lines, as_json=as_json)
+
+
+async def _sweeps(operator: Operator) -> tuple[SweepReport, ...]:
+    """Return none during an outage, which only the upgrade itself reports."""
+    with suppress(MosaikError):
+        return (await operator.status()).sweeps
+    return ()
+
+
+async def _show_progress(operator: Operator) -> None:
+    """Show a bar for one piece of work on the rows after the other, until cancelled."""
+
+    async def first_sweep() -> SweepReport | None:
+        await asyncio.sleep(0.5)  # members do not push their status
+        return next(iter(await _sweeps(operator)), None)
+
+    while True:
+        if (sweep := await first_sweep()) is None:
+            continue
+        label, shown = describe_sweep(sweep), 0
+        with progress_bar(printable(label), sweep.total, "rows") as advance:
+            while sweep is not None and describe_sweep(sweep) == label:
+                advance(sweep.done - shown)
+                shown = sweep.done
+                sweep = await first_sweep()
 
 
 def _parse_changes(

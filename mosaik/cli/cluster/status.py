@@ -22,6 +22,7 @@ from mosaik.cli.output import (
 )
 from mosaik.client.operator import Operator
 from mosaik.errors import DialError
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
 from mosaik.groups.status import GroupReport
 from mosaik.groups.status.problems import BACKGROUND_PROBLEMS
 
@@ -141,6 +142,7 @@ def _lines(report: GroupReport) -> list[str]:
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
         *_format_tasks(report),
+        *map(format_sweep, report.sweeps),
         "",
         *format_members(report),
         *format_pending(report),
@@ -148,6 +150,15 @@ def _lines(report: GroupReport) -> list[str]:
         *(rotating if len(report.keys) > 1 else []),
         *(warning if health == "healthy" and not tolerated else []),
     ]
+
+
+def format_sweep(sweep: SweepReport) -> str:
+    """Format the progress of an index build, a backfill or the like as one line."""
+    state = "is stopped" if sweep.fault else "is"
+    share = f"{100 * sweep.done // max(sweep.total, 1)}%"
+    return printable(
+        f"{describe_sweep(sweep)} {state} at {share}: {sweep.done:,} of {sweep.total:,} rows"
+    )
 
 
 def _format_tasks(report: GroupReport) -> list[str]:

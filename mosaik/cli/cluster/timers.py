@@ -1,4 +1,4 @@
-"""``mosaik timer``: list and cancel the timers of a `Machine`."""
+"""``mosaik timer``: list, retry and cancel the timers and backfills of a `Machine`."""
 
 from datetime import UTC, datetime
 from typing import Final
@@ -17,9 +17,9 @@ limit_option: Final = click.option(
 
 @click.group()
 def timer() -> None:
-    """List and cancel the timers of a running Machine.
+    """List, retry and cancel the timers and backfills of a Machine.
 
-    Both need a quorum. If a timer kills each leader, first start the nodes with --safe-mode.
+    All need a quorum. If a timer kills each leader, first start the nodes with --safe-mode.
     """
 
 
@@ -44,13 +44,28 @@ async def list_timers(operator: Operator, limit: int, as_json: bool) -> None:
 @click.argument("key")
 @json_option
 async def cancel(operator: Operator, key: str, as_json: bool) -> int:
-    """Remove the timer KEY on every member, without running its command.
+    """Remove the timer or backfill KEY, without running its command.
 
     Exits with status 5 if there is no such timer.
     """
     found = await operator.cancel_timer(key)
     text = f"cancelled {key!r}" if found else f"no timer {key!r}; `mosaik timer list` shows them"
     print_result({"cancelled": found}, text, as_json=as_json)
+    return Exit.OK if found else Exit.NOT_FOUND
+
+
+@timer.command()
+@with_operator
+@click.argument("key")
+@json_option
+async def retry(operator: Operator, key: str, as_json: bool) -> int:
+    """Try the failed timer or stopped backfill KEY again now.
+
+    Exits with status 5 if no failed timer has that key.
+    """
+    found = await operator.retry_timer(key)
+    text = f"{key!r} is due" if found else f"no failed timer {key!r}; see `mosaik timer list`"
+    print_result({"retried": found}, text, as_json=as_json)
     return Exit.OK if found else Exit.NOT_FOUND
 
 

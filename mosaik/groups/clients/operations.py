@@ -31,7 +31,7 @@ from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.runtime.recorded_schema import RecordedSchema, read_schema
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.tasks import cancel_tasks, list_tasks, release_tasks, retry_tasks
-from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers
+from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers, retry_timer
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_available, is_connected
 from mosaik.groups.status.problems import is_fenced
@@ -176,6 +176,15 @@ class CancelTimer(_Operation, frozen=True, tag=8):
         return await cancel_timer(running, self.key)
 
 
+class RetryTimer(_Operation, frozen=True, tag=10):
+    """Make a failed timer due. The result says whether there was one."""
+
+    key: str
+
+    async def run(self, running: RunningGroup) -> bool:
+        return await retry_timer(running, self.key)
+
+
 class GetSchema(_Operation, frozen=True, tag=9):
     """Report the schema in force, and which of some calls a timer or task holds."""
 
@@ -252,6 +261,7 @@ ForCredentials = (
     | TakeBackup
     | ListTimers
     | CancelTimer
+    | RetryTimer
     | GetSchema
     | ListTasks
     | RetryTasks

@@ -10,11 +10,20 @@ from typing import Any, Final
 
 from mosaik._util.validation import did_you_mean
 from mosaik.consensus import LAST_VOTER, ChangeSettings, Done, Leave, Refused, TransferLeadership
-from mosaik.errors import ConfigError, GroupError, OutcomeUnknown, VersionNotInForce
+from mosaik.errors import (
+    ConfigError,
+    GroupError,
+    Offline,
+    OutcomeUnknown,
+    QueryOffline,
+    VersionNotInForce,
+)
 from mosaik.groups.bonds.versions import PROTOCOL_0_11
 from mosaik.groups.config import LEASES_NEED_UPGRADE, SETTINGS, ConsensusConfig
 from mosaik.groups.runtime.closing import drain_requests
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_stop
+from mosaik.groups.runtime.timers import list_sweeps, retry_timer
 from mosaik.primitives.membership import Configuration
 
 #: Seconds. A shorter timeout may never outlast a round trip and a sync. Nothing could then be committed,
@@ -58,6 +67,41 @@ async def transfer(running: RunningGroup, peer: bytes | None) -> None:
 
 async def upgrade(running: RunningGroup) -> int:
     """Put the newest machine version and schema that every member runs in force. Return the version."""
+    version = await _record_upgrade(running)
+    await _complete_schema_work(running)
+    return version
+
+
+async def _complete_schema_work(running: RunningGroup) -> None:
+    """Wait until the indexes are built and the retired values are deleted. Retry once what has stopped."""
+    state, has_retried = running.state, False
+    try:
+        while (work := _schema_work(running)) or running.host.applier.is_suspended:
+            applied = state.applied.value
+            if work and work[0].fault:
+                if has_retried:
+                    raise VersionNotInForce(
+                        f"the new schema is in force, but {describe_stop(work[0])}. It goes on once "
+                        "a command has corrected that"
+                    )
+                has_retried = True
+                for key in running.host.kind.schedule().stopped_schema_work():
+                    await retry_timer(running, key)
+            async with asyncio.timeout(running.leader_timeout):
+                await state.applied.until(applied.__lt__)
+            await asyncio.sleep(_UPGRADE_INTERVAL)  # A busy group applies entries all the time.
+    except (TimeoutError, Offline, QueryOffline):
+        raise OutcomeUnknown(
+            "upgrade: the new schema is in force, but the work on its rows does not advance. It needs "
+            "a leader that is not in safe mode. Calling it again is safe"
+        ) from None
+
+
+def _schema_work(running: RunningGroup) -> list[SweepReport]:
+    return [each for each in list_sweeps(running) if each.kind in ("index", "deletion")]
+
+
+async def _record_upgrade(running: RunningGroup) -> int:
     activation = running.host.activation
     in_force = running.state.machine_version
     call = secrets.token_bytes(16)

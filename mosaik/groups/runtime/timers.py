@@ -5,8 +5,10 @@ from typing import Final
 
 import msgspec
 
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, VersionNotInForce
+from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.runtime.lifecycle import RunningGroup
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 
 _MAX_LISTED: Final = 1000
 
@@ -56,3 +58,21 @@ async def cancel_timer(running: RunningGroup, key: str) -> bool:
     command = running.host.kind.schedule().cancellation(key)
     applied = await running.requests.execute_in_session(command, None, None)
     return bool(applied.result)
+
+
+async def retry_timer(running: RunningGroup, key: str) -> bool:
+    """Make a failed timer due through the log. Return False if there was none."""
+    command = running.host.kind.schedule().retry(key)
+    await catch_up(running)
+    if not running.host.activation.protocol.allows(PROTOCOL_0_12):
+        raise VersionNotInForce(
+            "a retry needs mosaik 0.12 on every member. The timer is tried again by itself within "
+            "5 minutes"
+        )
+    applied = await running.requests.execute_in_session(command, None, None)
+    return bool(applied.result)
+
+
+def list_sweeps(running: RunningGroup) -> list[SweepReport]:
+    """Return the work on all rows as this node has applied it, or none while it restores a snapshot."""
+    return [] if running.host.applier.is_suspended else running.host.leader.sweeps()

@@ -16,6 +16,7 @@ from mosaik.groups.config import SETTINGS
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.tasks import task_health
+from mosaik.groups.runtime.timers import list_sweeps
 from mosaik.groups.status.pending import describe_pending
 from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
 from mosaik.groups.status.reports import (
@@ -112,6 +113,7 @@ def build_report(running: RunningGroup) -> GroupReport:
         attributes=tuple(AttributeSize(*each) for each in size.attributes),
         idempotency_keys=running.host.count_keys(),
         tasks=None if tasks is None else tasks.counts,
+        sweeps=tuple(list_sweeps(running)[:100]),
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )

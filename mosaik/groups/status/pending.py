@@ -24,6 +24,10 @@ def describe_pending(running: RunningGroup, view: View) -> tuple[tuple[str, ...]
         reasons.append(obstacles)
     if not reasons and (failure := activation.describe_failure(view)):
         reasons.append(failure)
+    if not reasons and activation.obstacle is not None:
+        reasons.append(activation.obstacle.reason)
+    if not reasons and activation.pending_seconds(view):
+        reasons.append("the leader is putting them in force")
     if not reasons and not all(info and info.auto_upgrade for info in members.values()):
         reasons.append("auto_upgrade is off, or a member is in safe mode; run `mosaik upgrade`")
     return changes, "; ".join(reasons)

@@ -15,6 +15,7 @@ from mosaik.encoding.digest import short
 from mosaik.groups.bonds.bootstrap_guard import format_some
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.io import slow_write_timeout
+from mosaik.groups.runtime.machine.sweep_reports import describe_stop
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.state import LAG_SECONDS
 from mosaik.groups.status.reports import GroupReport, MemberReport, Problem
@@ -30,6 +31,8 @@ _MORE_KEYS: Final = (
 _MAX_COUNTED: Final = 100
 #: Seconds that a due task may wait before that is a problem.
 _OVERDUE: Final = 600
+#: Seconds for which commands may wait for a record without a new version before that is a problem.
+_BRIEF_WAIT: Final = 2.0
 
 #: The part of `CATALOG` that is about timers, tasks and code. None is a reason to put off a restart, which
 #: may deploy the fix.
@@ -40,6 +43,17 @@ BACKGROUND_PROBLEMS: Final = {
         "Failing timers: {count}.",
         "The leader's log has the traceback. Deploy a fix or correct the data, or use `mosaik timer list` "
         "and `mosaik timer cancel`.",
+    ),
+    "backfill_stopped": (
+        "warning",
+        "After {done:,} of {total:,} rows, {stop}.",
+        "The leader's log has the traceback. Deploy a fix or correct the row. `mosaik timer list` shows "
+        "the key for `mosaik timer retry` and `mosaik timer cancel`.",
+    ),
+    "schema_work_stopped": (
+        "warning",
+        "After {done:,} of {total:,} rows, {stop}.",
+        "Correct or delete the row with a command, and it goes on. The leader's log has the details.",
     ),
     "tasks_held": (
         "warning",
@@ -227,8 +241,9 @@ CATALOG: Final = {
     ),
     "migrating": (
         "warning",
-        "This node is migrating the state to version {version}, so commands wait.",
-        "Wait. If migrate() hangs, restart the nodes with safe_mode, and deploy a fix.",
+        "This node is migrating the state to {target}, so commands wait, for {seconds:,.0f} s so far.",
+        "Wait. If migrate() hangs, restart the nodes with safe_mode, and deploy a fix. A @backfill "
+        "rewrites many rows without that wait.",
     ),
     "migration_failed": (
         "warning",
@@ -381,8 +396,11 @@ def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         is_migration = failure.version > running.host.applier.version and not failure.misfit
         code = "migration_failed" if is_migration else "schema_failed"
         yield problem(code, version=failure.version, error=failure.error, cause=failure.summary)
-    elif running.host.leader.runs_migrations and (version := activation.pending_version(view)):
-        yield problem("migrating", version=version)
+    elif running.host.leader.runs_migrations:
+        version, seconds = activation.pending_version(view), activation.pending_seconds(view)
+        if version or seconds > _BRIEF_WAIT:
+            target = f"version {version}" if version else "the new schema"
+            yield problem("migrating", target=target, seconds=seconds)
     if view.is_leader and (conflict := activation.rollout(view).describe_conflict()):
         yield problem("schemas_differ", conflict=conflict)
 
@@ -450,6 +468,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
         code = "idempotency_keys_full" if count >= limit else "idempotency_keys_nearly_full"
         yield problem(code, count=count, limit=limit)
     yield from _timer_problems(running)
+    yield from _sweep_problems(report)
     for member in report.members:
         yield from _member_problems(running, member, report)
 
@@ -461,6 +480,13 @@ def _timer_problems(running: RunningGroup) -> Iterator[Problem]:
         count = len(failed) if len(failed) <= _MAX_COUNTED else f"more than {_MAX_COUNTED}"
         _, _, command, failures, error = failed[0]
         yield problem("timer_failed", count=count, command=command, failures=failures, error=error)
+
+
+def _sweep_problems(report: GroupReport) -> Iterator[Problem]:
+    first_stopped = {each.kind: each for each in reversed(report.sweeps) if each.fault}
+    for kind, sweep in first_stopped.items():
+        code = "backfill_stopped" if kind == "backfill" else "schema_work_stopped"
+        yield problem(code, done=sweep.done, total=sweep.total, stop=describe_stop(sweep))
 
 
 def _task_problems(tasks: TaskHealth, *, is_leader: bool) -> Iterator[Problem]:

@@ -6,6 +6,7 @@ from typing import Literal
 import msgspec
 
 from mosaik.groups.runtime.activity import ActivityReport, EventReport
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskCounts
 
 
@@ -205,6 +206,7 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
             while a snapshot is restored.
         idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
         tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
+        sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
         events: The newest events, oldest first.
         activity: Cumulative counters and latencies.
         problems: What is wrong, the critical problems first. Empty if the group is healthy.
@@ -257,3 +259,4 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     events: tuple[EventReport, ...] = ()
     activity: ActivityReport = ActivityReport()
     problems: tuple[Problem, ...] = ()
+    sweeps: tuple[SweepReport, ...] = ()

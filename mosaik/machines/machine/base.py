@@ -11,6 +11,7 @@ from blake3 import blake3
 
 from mosaik.encoding.annotations import bare_type
 from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine.context import MachineContext
 from mosaik.machines.machine.declarations.annotations import remember_scope
 from mosaik.machines.machine.declarations.definition import Definition, declare_methods
 from mosaik.machines.machine.declarations.emitter import encode_event, is_event_chunk
@@ -31,7 +32,7 @@ from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces
 from mosaik.machines.machine.views.access import changed_by_query
 from mosaik.primitives.ids import Digest
 from mosaik.state_machine.protocol.calls import Command, Query, describe_misuse
-from mosaik.state_machine.protocol.context import ApplyContext, MachineContext
+from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.state_machine import Hasher, Internals, StateMachine, StateSize
 
 if TYPE_CHECKING:
@@ -302,8 +303,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
 
         Raises:
             CodecError: The command is not one of this machine.
-            ConfigError: No command is running, an argument is invalid, or all timers together
-                would exceed 128 MiB. Each takes 128 bytes besides its key and command.
+            ConfigError: No command is running, an argument is invalid, a backfill has the key, or all
+                timers would exceed 128 MiB. Each takes 128 bytes besides its key and command.
         """
         transaction, context = self.__require_command("schedule()"), self.context
         encoded = self._mosaik_runner.encode_deferred(command, context.version, "schedule")
@@ -311,12 +312,12 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         timers.start(key, encoded, context.time_ms, after)
 
     def cancel(self, key: str) -> None:
-        """From a command, remove the timer with this key if there is one. A task needs `Task.cancel`.
+        """From a command, remove any timer or backfill with this key. A task needs `Task.cancel`.
 
         Raises:
             ConfigError: No command is running.
         """
-        self.__require_command("cancel()").timers_to_change(key).stage(key, None)
+        self.__require_command("cancel()").timers_to_change(key).cancel(key)
 
     def emit(self, key: str, value: object = None) -> None:
         """Publish an event from a command. `mosaik.coordination.watch` delivers it.
@@ -351,6 +352,8 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         The leader runs it on a worker thread, without a time limit, while commands wait. Its changes
         appear together when the version comes into force. If it raises, the old version stays in force.
         A new group starts with the state of version 1, and migrates it to each later version.
+
+        To rewrite many rows without that wait, start a `backfill` here.
         """
 
     def on_new_cluster(self, context: ApplyContext, origin: int) -> None:

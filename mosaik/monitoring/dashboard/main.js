@@ -97,6 +97,8 @@ function showGroup(group) {
   update(element("members"), views.membersView(group));
   update(element("commands-note"), `machine version ${group.machine_version} is in force`);
   update(element("commands"), views.commandsView(group, activity.points.at(-1)));
+  element("sweeps").hidden = !group.sweeps.length;
+  update(element("sweep-list"), group.sweeps.map(views.sweepView));
   element("tasks").hidden = !group.tasks;
   if (group.tasks) update(element("task-counts"), views.tasksView(group.tasks));
   element("state").hidden = !group.attributes.length;

@@ -162,6 +162,16 @@ export function tasksView({ waiting, running, failed, held, overdue_seconds: ove
   ];
 }
 
+export function sweepView({ kind, name, done, total, fault }) {
+  const title = `${capitalized(kind)} ${name}`;
+  return fact(
+    title,
+    html("progress", { value: done, max: Math.max(total, 1), "aria-label": title }),
+    ` ${count(done)} of ${counted(total, "row")}`,
+    fault && html("p", { class: "dot warning" }, `Stopped: ${fault}`),
+  );
+}
+
 export function attributesView(group) {
   return group.attributes
     .toSorted((one, other) => other.size - one.size)

@@ -33,21 +33,3 @@ class ApplyContext(NamedTuple):
     def log_id(self) -> LogId:
         """The identity of the command's entry, for `StateMachine.last_applied`."""
         return LogId(self.cursor.term, self.cursor.index, self.checksum)
-
-
-class MachineContext(NamedTuple):
-    """What `Machine.context` returns: an `ApplyContext` without the checksum, which covers the effects.
-
-    Attributes:
-        cursor: The term and index of the command's log entry.
-        time_ms: The log time of the entry, in Unix milliseconds. It never decreases.
-        group: The group's id.
-        version: The machine version in force.
-        caller: The name in the credential of the client that sent the command, or None.
-    """
-
-    cursor: Cursor
-    time_ms: int
-    group: bytes
-    version: int
-    caller: str | None

@@ -69,6 +69,7 @@ _MAX_LAYOUTS: Final = 1024
 #: The modules with public records that have moved since mosaik 0.11.0. Saved values keep the earlier names.
 _SAVED_MODULES: Final = {
     "mosaik.encoding.records": "mosaik.primitives.encoding.records",
+    "mosaik.machines.machine.context": "mosaik.machines.protocol.context",
     "mosaik.state_machine.protocol.context": "mosaik.machines.protocol.context",
     "mosaik.state_machine.protocol.events": "mosaik.machines.protocol.events",
     "mosaik.state_machine.values.unknown": "mosaik.machines.values.unknown",
@@ -240,6 +241,7 @@ class Layout(NamedTuple):
         unset: The fields that the writer's class had and its instance lacked. They get any plain default.
         is_foreign: Whether another kind of class wrote the parts; see `mosaik.state_machine.values.forms`.
         private: The private attributes of a model that have a default.
+        skipped: The saved fields that are read as if they were deleted. They are among the `added`.
     """
 
     shape: Shape
@@ -250,6 +252,7 @@ class Layout(NamedTuple):
     unset: tuple[RecordField, ...] = ()
     is_foreign: bool = False
     private: tuple[RecordField, ...] = ()
+    skipped: Names = ()
 
     @property
     def is_direct(self) -> bool:
@@ -309,6 +312,8 @@ class Classes:
         self.default_of: Callable[[Any, RecordField], Any] = lambda _, field: field.fixed_default()
         self.across_versions: Final = across_versions
         self.omitted: Final[dict[Any, dict[str, Any]]] = {}
+        #: The class and the name of each field that a reader gives its default, even if it was saved.
+        self.skipped: Final[set[tuple[Any, str]]] = set()
         #: Gets the value of each field that was saved as an extra field or another attribute. It may raise.
         self.on_declared: Callable[[Any, RecordField, Any], None] = lambda _cls, _field, _value: (
             None
@@ -424,19 +429,20 @@ class Classes:
         names = tuple(map(sys.intern, header.names))
         if not is_record(shape.cls):
             return Layout(shape, names, header.has_identity)
-        added = tuple(each for each in fields_of(shape.cls) if each.name not in header.fields)
+        skipped = tuple(name for name in header.fields if (shape.cls, name) in self.skipped)
+        saved = {*header.fields} - {*skipped}
+        added = tuple(each for each in fields_of(shape.cls) if each.name not in saved)
         removed = tuple(name for name in header.fields if name not in _field_names(shape.cls))
         unset = tuple(
             each
             for each in fields_of(shape.cls)
-            if each.name in {*header.fields} - {*names}
-            and not is_left_to_class(shape.cls, each.name)
+            if each.name in saved - {*names} and not is_left_to_class(shape.cls, each.name)
         )
         kept = tuple(name for name in names if name not in removed)
         layout = Layout(
             shape, names, header.has_identity, added, removed, unset, is_foreign(shape, kept)
         )
-        return layout._replace(private=private_fields_of(shape.cls))
+        return layout._replace(private=private_fields_of(shape.cls), skipped=skipped)
 
     def _with_declared_name(self, header: Header) -> Header:
         """The tag "a:b" is either a `__tag__`, or the module and the name of a class that shares its name."""

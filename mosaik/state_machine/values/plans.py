@@ -165,7 +165,8 @@ def _is_immutable(classes: Classes, layout: Layout) -> bool:
     shape = layout.shape
     if layout.has_identity or shape.is_mutable or shape.may_change or layout.is_foreign:
         return False
-    added = (each for each in layout.added if each.name not in layout.names)
+    saved = {*layout.names} - {*layout.skipped}
+    added = (each for each in layout.added if each.name not in saved)
     defaults = [classes.default_of(shape.cls, each) for each in added]
     defaults += unset_defaults(classes, layout).values()
     has_private = getattr(shape.cls, "__private_attributes__", None)

@@ -12,7 +12,7 @@ from datetime import datetime
 from enum import Enum
 from typing import Annotated
 from uuid import UUID, uuid4
-from mosaik import IndexOf, Machine, Retired, Since, StoredAs, Table, command, query
+from mosaik import IndexOf, Machine, Retired, Since, StoredAs, Table, backfill, command, query
 
 class Plan(Enum):
     FREE = (0, 1)
@@ -49,6 +49,15 @@ def attribute(line: str) -> Edit:
 
 def method(name: str) -> Edit:
     return "    @query\n", f"    @command\n    def {name}(self) -> None: ...\n\n    @query\n"
+
+
+def migration(statement: str) -> Edit:
+    return "    @query\n", f"    def migrate(self, version): {statement}\n\n    @query\n"
+
+
+def backfill(body: str) -> Edit:
+    head = "@backfill(over='orders')\n    def each(self, key: str, row: Order) -> None:"
+    return "    @query\n", f"    {head}\n        {body}\n\n    @query\n"
 
 
 def version(number: int) -> Edit:

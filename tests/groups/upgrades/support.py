@@ -33,6 +33,12 @@ def previous_release() -> Generator[None]:
         yield
 
 
+def record_without_sweeping(harness: Any, machine: Any) -> None:
+    """Put other code's schema in force in a harness, and leave its work on the rows to `run_backfills`."""
+    harness.restart(machine, rollout=True)
+    harness._put_in_force(harness._next_record(harness.version))
+
+
 class Add(msgspec.Struct, tag="add"):
     amount: int
 

@@ -7,7 +7,7 @@ import pytest
 from mosaik.errors import ConfigError, DuplicateKey, VersionNotInForce
 from mosaik.groups import Consistency
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.releases import Edit, attribute, field, release, version
+from tests.groups.upgrades.releases import Edit, attribute, field, migration, release, version
 from tests.groups.upgrades.support import Nodes, previous_release
 from tests.groups.upgrades.test_additions import OLD, lead, read, run
 
@@ -17,10 +17,6 @@ TWINS = "self.orders.update(a=Order(1), b=Order(1))"
 
 def index(marks: str = MARK) -> Edit:
     return attribute(f"by: Annotated[Table[int, str], {marks}]")
-
-
-def migration(statement: str) -> Edit:
-    return "    @query\n", f"    def migrate(self, version): {statement}\n\n    @query\n"
 
 
 INDEXED = release(index())

@@ -14,9 +14,11 @@ from mosaik import DuplicateKey, IndexOf, Machine, Rejected, Table, command, que
 from mosaik.errors import VersionNotInForce
 from mosaik.machines.machine.indexes.keeper import IndexKeeper
 from mosaik.machines.machine.indexes.tracker import Tracker
+from mosaik.machines.machine.sweeps import store
+from mosaik.machines.machine.sweeps.slices import Slice
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.support import Nodes
+from tests.groups.upgrades.support import Nodes, record_without_sweeping
 from tests.planting import Change, edits, skips
 
 #: The first two are an hour apart, and equal to Python.
@@ -171,6 +173,72 @@ def test_planted_bug_differs_from_the_scan(name: str, monkeypatch: pytest.Monkey
         check_in_harness(400)
 
 
+@pytest.fixture
+def sliced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a sweep build even the index of a few rows."""
+    monkeypatch.setattr(store, "_SMALL_ROWS", 0)
+
+
+def require_exact_up_to_the_cursors(machine: Any) -> None:
+    rows, orders = machine._mosaik_runner.rows, machine.orders
+    for _, sweep in store.sweeps_in(rows):
+        source, index = (
+            [*rows.collections[name].after(None)] if name in rows.collections else []
+            for name in ("orders", sweep.name)
+        )
+        behind = [key for at, key, _ in source if sweep.cursor is not None and at <= sweep.cursor]
+        expected = [key for key in behind if sweep.name == "by_due" or orders[key].invoice]
+        assert sorted(key for _, _, key in index) == sorted(expected)
+
+
+def check_unfinished_builds(builds: int) -> None:
+    harness, random, interleaved = MachineHarness(Plain), Random(1), 0
+    for _ in range(builds):
+        while len(harness.machine.orders) < 5:
+            harness.execute(Plain.run(f"{random.random()}"))
+        record_without_sweeping(harness, Indexed)
+        for _ in range(200):
+            with suppress(DuplicateKey):
+                harness.run_backfills(rows=random.randint(1, 2))
+            require_exact_up_to_the_cursors(harness.machine)
+            if not store.count_sweeps(harness.machine._mosaik_runner.rows):
+                break
+            interleaved += 1
+            with suppress(DuplicateKey):
+                harness.execute(Indexed.run(f"{random.random()}{random.choice('!?')}"))
+        else:
+            raise AssertionError("the build does not end")
+        assert harness.query(Indexed.matches())
+        harness.restart(Plain)
+    assert interleaved > 4 * builds
+
+
+@pytest.mark.usefixtures("sliced")
+def test_index_that_is_built_between_commands_equals_a_scan() -> None:
+    check_unfinished_builds(40)
+
+
+CURSOR_BUGS: Final[dict[str, Change]] = {
+    "ignores the row at the cursor": edits(Tracker._follow_rows, "place > ", "place >= "),
+    "maintains rows after the cursor": edits(Tracker._follow_rows, "place > self._cursor", "False"),
+    "ignores rows before the cursor": skips(IndexKeeper._update_unfinished),
+    "goes on after an assignment": edits(IndexKeeper._update_unfinished, "cursor=None, ", ""),
+    "skips the first row of a slice": edits(
+        Slice.build_index, "after(self._cursor)", "after(self._cursor and self._cursor + 1)"
+    ),
+    "skips a duplicate": edits(Slice.build_index, "tracker.insert_waiting()", "pass"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("sliced")
+@pytest.mark.parametrize("name", CURSOR_BUGS)
+def test_planted_bug_at_the_cursor_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    CURSOR_BUGS[name].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        check_unfinished_builds(40)
+
+
 async def check_in_group(nodes: Nodes) -> None:
     random = Random(1)
     await nodes.form(Plain(), Plain(), Plain())
@@ -203,6 +271,7 @@ async def check_in_group(nodes: Nodes) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("sliced")
 async def test_added_index_equals_a_scan_across_restarts(nodes: Nodes) -> None:
     await check_in_group(nodes)
 

@@ -206,7 +206,10 @@ _default = test_recorded_default_counts_as_a_stored_value_until_migrate_replaces
 BUGS: dict[str, tuple[Callable[[], None], Change]] = {
     "reads are not checked": (_narrower, skips(SchemaGuard.reader)),
     "rows are not checked": (_narrower, skips(Transition._require_fit)),
-    "default is not written out": (_default, returns(Transition._unrecorded_fields, set[Any]())),
+    "default is not written out": (
+        _default,
+        edits(Transition.finish, "unrecorded_fields(new)", "set()"),
+    ),
     "default of the code is read": (_default, edits(Defaults.of_field, "key in self.unfit", "0")),
     "retired values stay": (
         test_retired_values_stay_until_all_agree_and_are_then_deleted,

@@ -23,8 +23,10 @@ from typing import Any, NamedTuple, Protocol
 from mosaik.consensus import Consensus, Submit
 from mosaik.errors import ApplyError
 from mosaik.groups.runtime.machine.apply import Applier, ReplicaParts
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.port import CorePort, Reply
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.context import ApplyContext
 
 #: Submits a command as a caller on this node would. It raises `Offline`.
@@ -48,6 +50,13 @@ class Upgrade(NamedTuple):
     confirm: Callable[[], bool]
 
 
+class Obstacle(NamedTuple):
+    """Why a record has to wait, although all members agree on it."""
+
+    reason: str
+    needs_operator: bool = False
+
+
 class Leader(Protocol):
     """Turns commands and upgrades into log entries while this node leads. It is idle otherwise."""
 
@@ -60,6 +69,17 @@ class Leader(Protocol):
         self, payloads: Sequence[bytes], reply: Callable[[Reply], None], *, is_forwarded: bool
     ) -> None:
         """Append valid commands. ``reply`` gets one answer for each part of them, in order."""
+        ...
+
+    def prepare_for(self, record: MachineRecord) -> Obstacle | None:
+        """Start or continue the work that precedes a record while commands go on, and end any other.
+
+        Return None once `upgrade` may follow.
+        """
+        ...
+
+    def sweeps(self) -> list[SweepReport]:
+        """Return the work on all rows, mosaik's own first. Any member can, while its state is readable."""
         ...
 
     def upgrade(self, upgrade: Upgrade) -> None:
@@ -102,7 +122,7 @@ class ListedTimer(NamedTuple):
 
 
 class Schedule(Protocol):
-    """The timers that an operator can list and cancel."""
+    """The timers that an operator can list, retry and cancel."""
 
     def timers(self) -> Iterable[ListedTimer]:
         """Return the timers in firing order."""
@@ -114,6 +134,14 @@ class Schedule(Protocol):
 
     def cancellation(self, key: str) -> object:
         """Return the command that removes a timer. Raise `ConfigError` for an invalid key."""
+        ...
+
+    def retry(self, key: str) -> object:
+        """Return the command that makes a failed timer due. Raise `ConfigError` for an invalid key."""
+        ...
+
+    def stopped_schema_work(self) -> list[str]:
+        """Return the keys of the failed timers that build an index or delete retired values."""
         ...
 
 
@@ -163,7 +191,7 @@ class MachineKind(ReplicaParts, Protocol):
         ...
 
     def failed_timers(self) -> Iterable[ListedTimer]:
-        """Return the timers that wait for another attempt, in firing order."""
+        """Return the timers that wait for another attempt, in firing order, without those of sweeps."""
         ...
 
     def tasks(self, now_ms: int, *, is_safe_mode: bool) -> TaskAccess | None:

@@ -32,6 +32,7 @@ from mosaik.machines.machine.declarations.annotations import (
     evaluate,
     require_supported,
 )
+from mosaik.machines.machine.declarations.backfills import Backfill, BackfillMethod
 from mosaik.machines.machine.declarations.describe import describe
 from mosaik.machines.machine.declarations.local import has_local_mark, is_local
 from mosaik.machines.machine.declarations.methods import Method
@@ -116,8 +117,9 @@ class Definition:
     """The commands, queries, tasks and state that a machine's class declares, given its type `arguments`.
 
     `bases` are the class and those of its bases that may declare something, in resolution order.
-    `commands`, `queries` and `task_handlers` have the handlers by the class of their calls. `local` names
-    the attributes that are marked as `Local`. An invalid declaration raises `ConfigError`.
+    `commands`, `queries` and `task_handlers` have the handlers by the class of their calls. The backfills
+    are among the `commands`. `local` names the attributes that are marked as `Local`. An invalid
+    declaration raises `ConfigError`.
     """
 
     def __init__(
@@ -149,7 +151,7 @@ class Definition:
                     f"{self._name}.{attribute} and {self._name}.{other} are both named "
                     f"{method.name!r}; give one of them another name="
                 )
-            table = self.commands if method.base is Command else self.queries
+            table = self.queries if method.base is Query else self.commands
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
         self.tasks: Final = tasks
         self.task_handlers: Final[dict[type, Handler]] = {}
@@ -174,6 +176,12 @@ class Definition:
         self.state: Final = DeclaredState(self._attributes(bases, members))
         #: The stored name of each attribute, by its name in the code.
         self.stored_names: Final = {it.label: name for name, it in self.state.attributes.items()}
+        #: The stored name of the attribute that each backfill visits, by the backfill's name.
+        self.backfill_sources: Final = {
+            each.method.name: each.method.source_in(self.state.attributes)
+            for each in self.commands.values()
+            if isinstance(each.method, BackfillMethod)
+        }
 
     def _handler(self, method: Method, where: str) -> Handler:
         if method.since > self._version:
@@ -254,8 +262,13 @@ class Definition:
     def encode_call(self, command: object, verb: str) -> tuple[bytes, Any]:
         """Encode a call that is to run later. Return that, and the call as it will be decoded.
 
-        `verb` is "schedule" for a timer. For a task, it is "enqueue" or "return".
+        `verb` is "schedule" for a timer, and "start" for a backfill. For a task, it is "enqueue" or "return".
         """
+        if isinstance(command, Backfill) != (verb == "start"):
+            raise CodecError(
+                f"{self._name} cannot {verb} {preview(command)}: self.context.start() takes a method "
+                f"with @backfill, as in {self._name}.NAME(ARGUMENTS), and nothing else takes one"
+            )
         try:
             # An inherited method builds the call of its own class, which a subclass may have extended.
             is_own = type(command) in self._recorded
@@ -268,7 +281,7 @@ class Definition:
                 raise CodecError(f"it takes more than {_MAX_TASK_CALL >> 20} MiB. Pass ids instead")
             decoded = self.command_codec.decode(encoded)
         except CodecError as error:
-            misuse = "" if verb == "enqueue" else describe_misuse(command, Command)
+            misuse = "" if verb in ("enqueue", "start") else describe_misuse(command, Command)
             reason = misuse or error.__cause__ or error
             raise CodecError(f"{self._name} cannot {verb} {preview(command)}: {reason}") from error
         return encoded, decoded
@@ -466,6 +479,8 @@ def _union(types: list[Any]) -> Any:
 
 def _runner(method: Method, arguments: dict[str, Any]) -> Callable[[Any, Any], Any]:
     """Return a function that runs a call on a machine."""
+    if isinstance(method, BackfillMethod):
+        return method.refuse_as_command
     function, values_of = method.function, msgspec.structs.astuple
     sets = {name: cls for name, of in arguments.items() if (cls := stable_set_type(of))}
     keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs

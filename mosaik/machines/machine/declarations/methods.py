@@ -53,6 +53,8 @@ class Method:
     result: Any
     call: Any
     _identity: object
+    #: The parameters that are not arguments of a call.
+    leading_parameters = 1
 
     def __init__(
         self,
@@ -87,7 +89,7 @@ class Method:
             raise ConfigError(f"{where}: annotate the result, with `-> None` if there is none")
         self.result = evaluate(signature.return_annotation, owner, where)
         require_supported(self.result, f"{where}, result", require_storable)
-        self._method = _with_own_defaults(self.function, parameters)
+        self._method = _with_own_defaults(self.function, [*signature.parameters.values()][1:])
         if self.base is Command:
             self._method = _through_runner(self._method, where)
         self._identity = (
@@ -103,7 +105,8 @@ class Method:
             self.call.__qualname__ = f"{owner.__qualname__}.{attribute}"
 
     def _declare_arguments(self, where: str) -> list[inspect.Parameter]:
-        parameters = list(inspect.signature(self.function).parameters.values())[1:]
+        parameters = list(inspect.signature(self.function).parameters.values())
+        del parameters[: self.leading_parameters]
         self.arguments = {each.name: self._argument_type(each, where) for each in parameters}
         return parameters
 

@@ -14,6 +14,8 @@ If the command *fails*, the effects also set the timer again, with a delay that 
 moves behind every timer that is due. A row of another collection, at the timer's new place, counts the
 failures, and is removed with the timer.
 A leader of mosaik 0.10 left the row behind when it removed the timer, so a row without a timer is ignored.
+
+A timer may drive a sweep, whose row is likewise removed with it; see `sweeps`.
 """
 
 from collections.abc import Callable, Iterator
@@ -34,6 +36,15 @@ from mosaik.machines.machine.rows.store import (
     Change,
     Rows,
 )
+from mosaik.machines.machine.sweeps.store import (
+    SWEEPS,
+    Sweep,
+    SweepKind,
+    count_sweeps,
+    find_sweep,
+    sweep_changes,
+    sweeps_in,
+)
 from mosaik.primitives.entry import InternalCommand
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command
@@ -48,6 +59,9 @@ MAX_DELAY: Final = 1e10
 #: The delay after a timer's first failure, and the longest one.
 _FIRST_RETRY_MS: Final = 1000
 _MAX_RETRY_MS: Final = 5 * 60 * 1000
+#: The build of an index goes on within seconds after a command has removed its duplicate.
+_MAX_INDEX_RETRY_MS: Final = 4000
+_MAX_BACKFILLS: Final = 1000
 _MAX_ERROR_NAME: Final = 100
 _FAILURES: Final = "@timer_failures"
 TIMERS: Final = "@timers"
@@ -82,8 +96,22 @@ class CancelTimer(
     key: str
 
 
+class RetryTimer(
+    msgspec.Struct,
+    Command[bool],
+    InternalCommand,
+    frozen=True,
+    tag="@retry_timer",
+    tag_field=NAME_FIELD,
+    forbid_unknown_fields=True,
+):
+    """The log entry with which an operator makes a failed timer due. It returns whether there was one."""
+
+    key: str
+
+
 #: The commands that every `Machine` has besides its own.
-TIMER_COMMANDS: Final = (FireTimer, CancelTimer)
+TIMER_COMMANDS: Final = (FireTimer, CancelTimer, RetryTimer)
 
 
 class Timer(NamedTuple):
@@ -134,6 +162,12 @@ def timers_in(rows: Rows) -> Iterator[Timer]:
             yield from map(_timer, *columns)
 
 
+def timers_and_sequels(rows: Rows) -> Iterator[Timer]:
+    """Yield the timers, and those that the backfills will set when they end."""
+    yield from timers_in(rows)
+    yield from (Timer(0, key, sweep.then) for key, sweep in sweeps_in(rows) if sweep.then)
+
+
 def first_timer(rows: Rows) -> Timer | None:
     """Return the timer that fires next."""
     return next(timers_in(rows), None) if TIMERS in rows.collections else None
@@ -165,11 +199,16 @@ def failed_timers_in(rows: Rows) -> Iterator[Timer]:
                     yield _timer(place, *row)
 
 
-def retry_changes(rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int) -> list[Change]:
-    """Return the changes that set a timer again, after it was removed and its command has failed."""
-    retry = timer._replace(due_ms=now_ms + retry_delay_ms(failures.attempts, _FIRST_RETRY_MS))
+def retry_changes(
+    rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int, sweep: Sweep | None = None
+) -> list[Change]:
+    """Return the changes that set a timer again, because its command or its sweep has failed."""
+    delay_ms = retry_delay_ms(failures.attempts, _FIRST_RETRY_MS)
+    if sweep is not None and sweep.kind is SweepKind.INDEX:
+        delay_ms = min(delay_ms, _MAX_INDEX_RETRY_MS)
+    retry = timer._replace(due_ms=now_ms + delay_ms)
     staged = TimerChanges(rows)
-    staged.stage(retry.key, retry)  # Its removal has made room for it.
+    staged.stage(retry.key, retry, sweep)
     changes = staged.changes()
     if _FAILURES not in rows.heads:
         changes.append((DEFINE, _FAILURES, SORTED, None))
@@ -178,17 +217,43 @@ def retry_changes(rows: Rows, timer: Timer, failures: TimerFailures, now_ms: int
     return changes
 
 
+def operator_changes(rows: Rows, command: CancelTimer | RetryTimer, now_ms: int) -> list[Change]:
+    """Return the changes of an operator's command. There are none if it finds no timer for it."""
+    staged, key = TimerChanges(rows), command.key
+    timer, sweep = find_timer(rows, key), find_sweep(rows, key)
+    if isinstance(command, CancelTimer):
+        staged.cancel(key)
+    elif timer is not None and failures_of(rows, timer).attempts:
+        due = timer._replace(due_ms=min(timer.due_ms, now_ms + 1))
+        staged.stage(key, due, sweep and msgspec.structs.replace(sweep, fault=""))
+    return staged.changes()
+
+
 class TimerChanges:
     """The timers that one command starts and cancels."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows: Final = rows
         self._staged: Final[dict[str, Timer | None]] = {}
+        #: The sweeps of the staged timers that have one.
+        self._sweeps: Final[dict[str, Sweep]] = {}
         self._bytes: int = rows.value(_TIMER_BYTES, 0)
 
-    def start(self, key: object, command: bytes, now_ms: int, after: object) -> None:
-        """Stage a timer. Raise `ConfigError` if it exceeds a limit."""
+    def start(
+        self, key: object, command: bytes, now_ms: int, after: object, sweep: Sweep | None = None
+    ) -> None:
+        """Stage a timer or a backfill of the application. Raise `ConfigError` if it exceeds a limit."""
         key = check_key(key)
+        old = self._timer(key)
+        if old is not None and (sweep is not None or self.sweep(key) is not None):
+            raise ConfigError(
+                f"the key {key!r:.100} is in use, and a backfill neither replaces nor is replaced. "
+                "Choose another key, or call self.cancel(key) first"
+            )
+        if sweep is not None and count_sweeps(self._rows) + len(self._sweeps) >= _MAX_BACKFILLS:
+            raise ConfigError(
+                f"{_MAX_BACKFILLS:,} backfills are running. Wait for them, or let one do the work of many"
+            )
         if not isinstance(after, int | float) or not abs(after) <= MAX_DELAY:
             raise ConfigError(f"after must be seconds up to {MAX_DELAY:g}, not {after!r:.100}")
         if len(command) > MAX_TIMER_COMMAND:
@@ -197,29 +262,52 @@ class TimerChanges:
                 "Pass ids instead of large arguments"
             )
         # At least a millisecond, so that a new timer never precedes one that is already due.
-        self.stage(key, Timer(now_ms + max(1, ceil(round(after * 1000, 3))), key, command))
-
-    def stage(self, key: str, timer: Timer | None) -> None:
-        """Replace the timer with a key. None cancels it."""
-        growth = _size(timer) - _size(self._staged.get(key, find_timer(self._rows, key)))
-        if self._bytes + growth > MAX_SCHEDULED_BYTES:
+        timer = Timer(now_ms + max(1, ceil(round(after * 1000, 3))), key, command)
+        if self._bytes + _size(timer) - _size(old) > MAX_SCHEDULED_BYTES:
             raise ConfigError(
                 f"the machine's timers have reached the limit of {MAX_SCHEDULED_BYTES >> 20} MiB. Cancel "
                 "some, or pass ids instead of large arguments"
             )
-        self._bytes += growth
+        self.stage(key, timer, sweep)
+
+    def cancel(self, key: str) -> None:
+        """Remove a timer or a backfill of the application, if there is one. mosaik's own sweeps must end."""
+        if self._timer(key) is None:
+            return
+        if (sweep := self.sweep(key)) is None or sweep.kind is SweepKind.BACKFILL:
+            self.stage(key, None)
+
+    def stage(self, key: str, timer: Timer | None, sweep: Sweep | None = None) -> None:
+        """Replace the timer with a key, and its sweep. None removes either."""
+        self._bytes += _size(timer) - _size(self._timer(key))
         self._staged[key] = timer
+        if sweep is None:
+            self._sweeps.pop(key, None)
+        else:
+            self._sweeps[key] = sweep
+
+    def _timer(self, key: str) -> Timer | None:
+        return self._staged[key] if key in self._staged else find_timer(self._rows, key)
+
+    def sweep(self, key: str) -> Sweep | None:
+        """Return the sweep that a key has after these changes."""
+        return self._sweeps.get(key) if key in self._staged else find_sweep(self._rows, key)
+
+    def has_staged(self, key: str) -> bool:
+        return key in self._staged
+
+    def first_staged_sweep(self) -> tuple[Timer, Sweep] | None:
+        pairs = ((self._staged[key], sweep) for key, sweep in self._sweeps.items())
+        return next(((timer, sweep) for timer, sweep in pairs if timer), None)
 
     def reversal(self, key: str) -> Callable[[], None]:
         """Return a function that takes back whatever is staged for a key from now on."""
-        was_staged, timer, size = key in self._staged, self._staged.get(key), self._bytes
+        was_staged, timer, sweep = key in self._staged, self._timer(key), self._sweeps.get(key)
 
         def reverse() -> None:
-            self._bytes = size
-            if was_staged:
-                self._staged[key] = timer
-            else:
-                self._staged.pop(key, None)
+            self.stage(key, timer, sweep)
+            if not was_staged:
+                del self._staged[key]
 
         return reverse
 
@@ -236,4 +324,6 @@ class TimerChanges:
             changes.insert(0, (DEFINE, TIMERS, INDEXED, None))
         if self._bytes != self._rows.value(_TIMER_BYTES, 0):
             changes.append((DEFINE, _TIMER_BYTES, VALUE, self._bytes))
+        if self._sweeps or SWEEPS in self._rows.heads:
+            changes += sweep_changes(self._rows, dict.fromkeys(self._staged) | self._sweeps)
         return changes

@@ -183,6 +183,8 @@ class DeclaredState:
             if not is_in_force and field.name not in getattr(cls, "__private_attributes__", ()):
                 with suppress(TypeError):  # The comparison with the record reports it.
                     classes.omitted.setdefault(cls, {})[field.name] = defaults.of_field(cls, field)
+            if not is_in_force and field.retired < NEVER:
+                classes.skipped.add((cls, field.name))
         return _without_retired(classes, drops)
 
 

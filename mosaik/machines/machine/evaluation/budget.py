@@ -62,5 +62,5 @@ class Budget:
         raise TimeLimitExceeded(
             f"it ran for more than {self._seconds:g} s, which delays the heartbeats, and had no effect. "
             "Do not wait or do I/O in it. Touch fewer rows per call, as with Table.range(limit=...), "
-            "or raise election_timeout, of which the limit is a quarter"
+            "or let a @backfill visit all of them. Or raise election_timeout, of which the limit is a quarter"
         )

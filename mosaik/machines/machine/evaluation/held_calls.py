@@ -5,7 +5,7 @@ from functools import partial
 
 from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.definition import Definition
-from mosaik.machines.machine.declarations.schedule import Timer, timers_in
+from mosaik.machines.machine.declarations.schedule import Timer, timers_and_sequels
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.primitives.machine_record import MachineRecord
@@ -20,7 +20,7 @@ from mosaik.schema.recorded import call_defaults_of
 
 def find_timer_of(rows: Rows, names: Collection[str]) -> Timer | None:
     """Return a timer that holds one of these commands."""
-    timers = timers_in(rows) if names else ()
+    timers = timers_and_sequels(rows) if names else ()
     return next((timer for timer in timers if name_in(timer.command) in names), None)
 
 
@@ -50,7 +50,7 @@ def require_held_calls_fit(
 
 def _require_commands_of_timers(definition: Definition, rows: Rows, version: int) -> None:
     retired = {each.method.name: each.method.retired for each in definition.commands.values()}
-    for timer in timers_in(rows):
+    for timer in timers_and_sequels(rows):
         name = name_in(timer.command)
         if name not in retired and not name.startswith("@"):
             raise RowDoesNotFit(
@@ -66,7 +66,7 @@ def _require_commands_of_timers(definition: Definition, rows: Rows, version: int
 
 def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
     """Yield the kind and the name of each holder, with its call. A failed task may yet be retried."""
-    for timer in timers_in(rows):
+    for timer in timers_and_sequels(rows):
         yield "timer", timer.key, timer.command
     tasks = TaskStore(rows)
     for task in tasks.all():

@@ -27,6 +27,8 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from weakref import WeakSet
 
+from msgspec.structs import replace
+
 from mosaik.encoding.records import retired_of
 from mosaik.errors import (
     ERROR_RESULTS,
@@ -48,12 +50,15 @@ from mosaik.machines.machine.declarations.schedule import (
     MAX_TIMER_COMMAND,
     CancelTimer,
     FireTimer,
+    RetryTimer,
     Timer,
     TimerChanges,
     TimerFailures,
+    check_key,
     failures_of,
     find_timer,
     first_timer,
+    operator_changes,
     retry_changes,
     timers_in,
 )
@@ -78,6 +83,7 @@ from mosaik.machines.machine.evaluation.pending_defaults import (
     set_marks,
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
+from mosaik.machines.machine.evaluation.row_check import RowCheck, needs_row_check
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.transaction import Transaction, assigned_form
 from mosaik.machines.machine.evaluation.transition import Transition
@@ -86,6 +92,10 @@ from mosaik.machines.machine.indexes.entries import scan
 from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete
 from mosaik.machines.machine.indexes.view import write_refusal
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.machines.machine.sweeps import planning
+from mosaik.machines.machine.sweeps.backfills import complete_backfills, new_backfill, visitor_of
+from mosaik.machines.machine.sweeps.slices import Pace, Slice
+from mosaik.machines.machine.sweeps.store import Sweep, SweepKind, find_sweep
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
 from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
@@ -110,18 +120,22 @@ MIGRATED: Final = "@version"
 ORIGIN: Final = "@origin"
 _ENTRY_BYTES: Final = 16 << 20
 _MAX_FAILURE_BYTES: Final = 3900
+#: The room that a slice leaves in its entry for its timer and its cursor.
+_SWEEP_BYTES: Final = 4 << 20
 
 
 @dataclass(slots=True)
 class Draft:
     """A private copy of the rows, and the revision of the newest event.
 
-    `follows_commands` tells the hooks that a command has led to these rows.
+    `follows_commands` tells the hooks that a command has led to these rows. `row_check` has checked an
+    earlier fork for the record that they precede.
     """
 
     rows: Rows
     event_revision: int
     follows_commands: bool = False
+    row_check: RowCheck | None = None
 
     def timer(self, key: str) -> Timer | None:
         return find_timer(self.rows, key)
@@ -133,9 +147,12 @@ class Draft:
         self.rows.apply(changes := removal.changes())
         return changes
 
-    def retry_timer(self, timer: Timer, failures: TimerFailures, now_ms: int) -> list[Change]:
+    def retry_timer(
+        self, timer: Timer, failures: TimerFailures, now_ms: int, sweep: Sweep | None
+    ) -> list[Change]:
         """Set a removed timer again because its command has failed, and return the changes."""
-        self.rows.apply(changes := retry_changes(self.rows, timer, failures, now_ms))
+        sweep = sweep and replace(sweep, fault=f"the command after it raised {failures.error:.100}")
+        self.rows.apply(changes := retry_changes(self.rows, timer, failures, now_ms, sweep))
         return changes
 
 
@@ -186,6 +203,7 @@ class Runner:
         self.node_label: Callable[[], str] = str
         self._query_budget: Callable[[], Budget] = Budget
         self.outside = Outside()
+        self.pace = Pace()
         #: For tests: gets a query and the attributes that it modified in vain.
         self.on_modified: Callable[[Any, list[str]], None] | None = None
         #: The attributes of a machine that has not joined, as far as they were used.
@@ -248,6 +266,19 @@ class Runner:
         if is_migration:
             return self.commands.without_tags(encoded)
         return self.commands.defer(encoded, f"it {verb}s")
+
+    def start_backfill(self, backfill: object, key: object, then: object) -> None:
+        """Do `MachineContext.start` in the running command or hook."""
+        transaction = self.current.transaction
+        assert transaction is not None
+        assert transaction.context is not None
+        version, now_ms = transaction.context.version, transaction.context.time_ms
+        call = self.encode_deferred(backfill, version, "start")
+        if self.is_replica and version <= self.record.version and not is_typed(self.record):
+            raise AdditionNotInForce.of("it starts a backfill")
+        sequel = b"" if then is None else self.encode_deferred(then, version, "schedule")
+        sweep = new_backfill(self.definition, transaction, call, sequel)
+        transaction.timers_to_change(check_key(key)).start(key, call, now_ms, 0, sweep)
 
     # -- attributes ---------------------------------------------------------------------------------
 
@@ -372,17 +403,20 @@ class Runner:
         self, draft: Draft, command: Any, context: ApplyContext, budget: Budget, room: int
     ) -> Evaluated:
         """Run a command, and advance the draft by its effects, which may take `room` bytes."""
-        timer, fired, attempts = None, list[Change](), 0
+        timer, sweep, fired, attempts = None, None, list[Change](), 0
         tasks: TaskStore | None = None
         if type(command) is FireTimer:
             timer = first_timer(draft.rows)
             if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
                 return _succeeded(None, [])
+            if (sweep := find_sweep(draft.rows, timer.key)) and not sweep.is_finished:
+                part = Slice(timer, sweep, self._in_force, self.pace)
+                return self._run_slice(draft, part, context, budget, room - _SWEEP_BYTES)
             attempts = failures_of(draft.rows, timer).attempts
             fired = draft.remove_timer(timer.key)
-        elif type(command) is CancelTimer:
-            removal = draft.remove_timer(command.key)
-            return _succeeded(bool(removal), removal)
+        elif type(command) is CancelTimer or type(command) is RetryTimer:
+            draft.rows.apply(changes := operator_changes(draft.rows, command, context.time_ms))
+            return _succeeded(bool(changes), changes)
         elif isinstance(command, TaskCommand):
             tasks = TaskStore(draft.rows)
             count = command.apply(tasks, context.cursor.term, context.time_ms)
@@ -404,7 +438,7 @@ class Runner:
                 error.args = (text_of(error) + transaction.describe_large_row(),)
             if timer is not None and len(timer.command) <= MAX_TIMER_COMMAND:  # 0.10 had no limit.
                 failures = TimerFailures(type(error).__name__, attempts + 1)
-                fired += draft.retry_timer(timer, failures, context.time_ms)
+                fired += draft.retry_timer(timer, failures, context.time_ms, sweep)
             site = self.site_of(error, context)
             if tasks is not None and isinstance(command, FinishRun):
                 command.revert(tasks, error, site, context.time_ms)
@@ -418,6 +452,51 @@ class Runner:
         draft.rows.apply(changes)
         draft.event_revision += len(effects.events)
         return Evaluated(effects, encoded, None)
+
+    def _run_slice(
+        self, draft: Draft, part: Slice, context: ApplyContext, budget: Budget, room: int
+    ) -> Evaluated:
+        """Do `run` for the timer of a sweep."""
+        try:
+            effects = self._evaluate_slice(draft, part, context, budget)
+            if (size := len(encode_effects(effects))) > room:
+                raise _too_large(size, room)
+            budget.check()
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # noqa: BLE001 - as in `run`
+            draft.rows.apply(changes := part.after_error(draft.rows, error, context.time_ms))
+            if part.can_shrink:
+                return _succeeded(None, changes)
+            failure = self.results.encode(self.site_of(error, context).mark(_failure(error)))
+            effects = CommandEffects(CommandStatus.FAILED, failure, changes)
+            return Evaluated(effects, encode_effects(effects), error)
+        draft.rows.apply(effects.changes)
+        draft.event_revision += len(effects.events)
+        draft.rows.apply(moved := part.after_success(draft.rows, context.time_ms))
+        effects.changes += moved
+        return Evaluated(effects, encode_effects(effects), None)
+
+    def _evaluate_slice(
+        self, draft: Draft, part: Slice, context: ApplyContext, budget: Budget
+    ) -> CommandEffects:
+        transaction = self._begin(draft, context, budget, self._in_force)
+        try:
+            if part.sweep.kind is SweepKind.INDEX:
+                part.build_index(transaction)
+            elif part.sweep.kind is SweepKind.DELETION:
+                part.delete_retired(transaction)
+            else:
+                call = self.commands.read(part.timer.command)
+                visit = visitor_of(self.definition, self._machine, part.sweep, call)
+                part.backfill(transaction, visit)
+            self.settings.require_unchanged()
+            changes = transaction.changes() + part.changes
+            if self._has_pending_arguments and (transaction.timers or transaction.tasks):
+                changes += set_marks(draft.rows, [ARGUMENTS_MARK])
+        finally:
+            self._end(transaction)
+        return CommandEffects(CommandStatus.SUCCEEDED, None, changes, transaction.events)
 
     def site_of(self, error: BaseException, context: ApplyContext) -> ErrorSite:
         """Return what the caller of a command may know about where it failed."""
@@ -551,6 +630,12 @@ class Runner:
         """Return True if no hook has to run before a command or query of this version."""
         return ORIGIN not in self.rows.heads and self.rows.value(MIGRATED, 1) >= version
 
+    def row_check(self, rows: Rows, record: MachineRecord) -> RowCheck | None:
+        """Return the check of the large attributes that must precede a record, if there is one."""
+        if not needs_row_check(self.definition, rows, self.record, record):
+            return None
+        return RowCheck(self.definition, self._defaults, self.record, record)
+
     def prepare(
         self, draft: Draft, context: ApplyContext, record: MachineRecord, budget: Budget
     ) -> list[bytes]:
@@ -573,6 +658,9 @@ class Runner:
             try:
                 budget.check()
                 hook()
+                # A group that is still in its first migration has no rows to speak of.
+                if in_force < version or reached < version == self.record.version:
+                    complete_backfills(definition, self._machine, transaction, self.commands.read)
                 self.settings.require_unchanged()
                 changes = transaction.changes()
             finally:
@@ -606,6 +694,7 @@ class Runner:
         add(self._prepare_tasks(draft, record, context.time_ms))
         # `migrate` may still read an index that its version retires.
         add(drop_obsolete(final.indexes, draft.rows))
+        add(planning.end_index_sweeps(draft.rows, final.indexes))
         if (origin := draft.rows.value(ORIGIN)) is not None:
             start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
             workspace = migrating(reached, 1) if reached < version else self._in_force
@@ -616,9 +705,16 @@ class Runner:
             if each < version:
                 transition.retire(workspace, each)
         add(drop_obsolete(indexed, draft.rows))
+        add(planning.end_index_sweeps(draft.rows, indexed))
+        planning.require_no_backfill_of_retired(definition, draft.rows, self.record, record)
+        sweeps: list[Sweep] = []
         if reached < version or structure_of(record) != structure_of(self.record):
             is_conversion = is_typed(record) and not is_typed(self.record)
-            transition.finish(new, definition.drops(version), checks_all=is_conversion)
+            check = draft.row_check or self.row_check(draft.rows, record)
+            names = transition.finish(
+                new, definition.drops(version), check, checks_all=is_conversion
+            )
+            sweeps += [planning.deletion_sweep(draft.rows, name) for name in names]
         if reached < version or record.schema != self.record.schema:
             require_held_calls_fit(self.definition, draft.rows, self.record, record, budget.check)
         if version == self._machine.version:  # An earlier version may lack the attribute.
@@ -626,8 +722,12 @@ class Runner:
             add(Transaction(final, access).kept_defaults())
         if record != self.record:
             add(clear_marks(draft.rows, new, has_pending_arguments=_has_pending_arguments(record)))
+        # A leader of mosaik 0.11 would not maintain an unfinished index.
+        sliced = planning.index_sweeps(draft.rows, indexed) if is_typed(record) else {}
+        small = indexed.keys() - sliced.keys()
+        add(planning.start_sweeps(draft.rows, [*sweeps, *sliced.values()], context.time_ms))
         builder = Transaction(final, Access(draft.rows, final.codec, budget.check, False))
-        builder.keep_indexes(IndexScope(final.indexes, version, indexed, indexed))
+        builder.keep_indexes(IndexScope(final.indexes, version, small, small))
         with closing(builder):
             built = builder.changes()
         add(built)

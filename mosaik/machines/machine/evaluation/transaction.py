@@ -128,6 +128,15 @@ class Transaction:
             savepoint.watch(self._values[name])
         return self._values[name]
 
+    def elements(self, name: str) -> Elements:
+        """Return the rows of a container for a sweep, even if it was assigned or is stored as one row."""
+        if not isinstance(view := self.get(name), ContainerView):
+            attribute = self._workspace.attributes[name]
+            if not isinstance(view := self._split(attribute, view), ContainerView):
+                raise CodecError(f"{attribute.where} has no row per key; assign it a plain dict")
+            self.set(name, view)
+        return elements_of(view)
+
     def _load_for_good(self, name: str) -> None:
         """Load an attribute past the savepoint, which would take the rows of a default for writes."""
         savepoint, self.access.savepoint = self.access.savepoint, None

@@ -3,37 +3,44 @@
 Theory of operation
 -------------------
 The leader runs it on a fork of the rows, after any `migrate`. Its changes and the next record take effect
-together, so a removal is never half done. It changes how values are stored, and never a value:
+together. It changes how values are stored, and never a value:
 
 1. A default that the next record does not carry over is written out wherever the rows leave it out.
 2. Retired attributes and fields are deleted.
 3. A dict or deque gets the options that its attribute now declares.
 
 If a stored value is wider than the next schema, it raises `RowDoesNotFit`, and nothing takes effect.
+
+Commands wait meanwhile, so large attributes are left to a `RowCheck` before, and to a sweep afterwards.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Set
+from contextlib import closing
 from copy import copy
 from typing import Any
 
 from mosaik.encoding.records import retired_of
 from mosaik.errors import CodecError
-from mosaik.machines.machine.cells import HEADERS, intern_headers
+from mosaik.machines.machine.cells import intern_headers
 from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.evaluation.row_check import RowCheck
+from mosaik.machines.machine.evaluation.row_names import describe_row, misfit_error
+from mosaik.machines.machine.evaluation.stale_rows import (
+    StaleHeaders,
+    layouts_in,
+    names_any,
+    unrecorded_fields,
+)
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.evaluation.workspace import Workspace, emptied
 from mosaik.machines.machine.rows.collection import Cell, join_key, split_key
 from mosaik.machines.machine.rows.store import DEFINE, DROP, PUT, VALUE, Change, Rows
 from mosaik.machines.machine.views.access import Access
 from mosaik.schema.change import RowDoesNotFit
-from mosaik.state_machine.protocol.calls import preview
-from mosaik.state_machine.values.classes import Layout
-from mosaik.state_machine.values.shapes import EXTRA, UnsupportedValue
 
 
 class Transition:
@@ -56,27 +63,36 @@ class Transition:
         self._check = check
         self._workspace = Workspace(state, old, defaults)
 
-    def finish(self, new: RowSchema, drops: int, *, checks_all: bool) -> None:
-        """Make all changes. With `checks_all`, even a value that `old` does not allow is an obstacle."""
+    def finish(
+        self, new: RowSchema, drops: int, row_check: RowCheck | None, *, checks_all: bool
+    ) -> list[str]:
+        """Make all changes, and name the attributes whose retired fields a sweep must delete.
+
+        With `checks_all`, even a value that `old` does not allow is an obstacle.
+        """
         old, former = self._old, new.history.former_tags
         self._workspace = Workspace(self._state, new, self._defaults, drops)
         for name in replaced_defaults(old, self._defaults) & new.stored.attributes.keys():
             self._write_default(name)
         self._convert_containers(new)
         self._drop_attributes(drops)
+        done, to_sweep = row_check.finish(self._rows, self._check) if row_check else ((), [])
         # A value is rewritten through this code's classes, so it must fit those first.
         readable = Difference(old.stored, new.code, former)
-        self._rewrite(self._stale_headers(drops, self._unrecorded_fields(new)), readable)
+        stale = self._stale_headers(drops, unrecorded_fields(new))
+        self._rewrite(self._state.attributes.keys() - done, stale, readable)
         for wide in (old.stored, None) if checks_all else (old.stored,):
             difference = Difference(wide, new.stored, former)
             for name in new.stored.attributes:
-                self._require_fit(name, difference)
+                if name not in done:
+                    self._require_fit(name, difference)
+        return to_sweep
 
     def retire(self, workspace: Workspace, version: int) -> None:
         """Delete what a version retires, before the migration to a later one. It wrote with `workspace`."""
         self._workspace = workspace
         self._drop_attributes(version)
-        self._rewrite(self._stale_headers(version, set()), None)
+        self._rewrite(self._state.attributes.keys(), self._stale_headers(version, set()), None)
 
     def _access(self) -> Access:
         return Access(self._rows, self._workspace.codec, self._check, is_query=False)
@@ -125,47 +141,12 @@ class Transition:
             changes += [(PUT, name, *row) for row in zip(*columns, strict=True)]
         self._add(changes + intern_headers(self._rows, access.headers))
 
-    def _unrecorded_fields(self, new: RowSchema) -> set[tuple[Any, str]]:
-        """Return the fields in force for which the next record has no default."""
-        return {
-            each.key
-            for each in new.fields()
-            if each.is_in_force
-            and each.field.stored_name not in new.defaults.fields.get(each.tag, ())
-        }
-
     def _stale_headers(self, drops: int, unrecorded: set[tuple[Any, str]]) -> list[bytes]:
-        """Return the id of each header that has a retired field, or lacks an `unrecorded` one."""
-        retired = {
-            (it.cls, it.field.name)
-            for it in self._old.with_marks(0, self._old.code).fields()
-            if it.field.retired <= drops
-        }
-        in_force = retired & {it.key for it in self._old.fields() if it.is_in_force}
-        stale: list[bytes] = []
-        for name, layout in self._layouts():
-            cls = layout.shape.cls
-            lacking = {(cls, each.name) for each in layout.added}
-            # Before a field was declared, it may have been stored as an attribute or an extra field.
-            undeclared = {
-                key for key in in_force if key[1] in layout.names or EXTRA in layout.names
-            }
-            has_retired = any(key[0] is cls for key in (retired - lacking) | undeclared)
-            if layout.removed or has_retired or lacking & unrecorded:
-                stale.append(name)
-        return stale
+        layouts = layouts_in(self._rows, self._workspace.classes)
+        return StaleHeaders(self._old, layouts, drops, unrecorded).all
 
-    def _layouts(self) -> Iterator[tuple[bytes, Layout]]:
-        collections = self._rows.collections
-        for names, _, headers in collections[HEADERS].scan() if HEADERS in collections else ():
-            for name, header in zip(names, headers, strict=True):
-                with suppress(UnsupportedValue):  # A header outlives the last value of its class.
-                    yield name, self._workspace.classes.layout(header)
-
-    def _rewrite(self, stale: list[bytes], readable: Difference | None) -> None:
-        for name in (
-            sorted(self._state.attributes.keys() & self._rows.heads.keys()) if stale else ()
-        ):
+    def _rewrite(self, names: Set[str], stale: list[bytes], readable: Difference | None) -> None:
+        for name in sorted(names & self._rows.heads.keys()) if stale else ():
             access = self._access()
             changes = list(self._rewritten(name, stale, access))
             if changes and readable is not None:
@@ -176,7 +157,7 @@ class Transition:
         where, (kind, head) = self._state.attributes[name].where, self._rows.heads[name]
 
         def is_stale(cell: Cell) -> bool:
-            return type(cell) is bytes and any(each in cell for each in stale)
+            return names_any(cell, stale)
 
         def rewritten(cell: Cell, place: Any) -> Cell:
             try:
@@ -207,24 +188,7 @@ class Transition:
 
     def _misfit(self, name: str, place: Any, fault: str) -> RowDoesNotFit:
         where = self._state.attributes[name].where
-        if place is not None:
-            where += f"[{self._describe_key(name, place)}]"
-        return RowDoesNotFit(
-            f"{where} {fault}, which this code does not allow. Change that with a command that "
-            "reads no such value, and run `mosaik upgrade`. Or deploy code that allows it, or a "
-            "higher version that converts it in migrate()"
-        )
-
-    def _describe_key(self, name: str, place: Any) -> str:
-        collection = self._rows.collections[name]
-        key: Any = (collection.get(place) or (None,))[0]
-        if type(place) is int and not collection.is_indexed:
-            return str(place - collection.end(0))
-        exact = split_key(key)[1] if collection.is_indexed and type(key) is bytes else key
-        try:
-            return preview(self._access().decode(exact, name, False))
-        except CodecError:
-            return "..."
+        return misfit_error(describe_row(self._access(), name, where, place), fault)
 
 
 def edited_containers(schema: RowSchema) -> set[str]:

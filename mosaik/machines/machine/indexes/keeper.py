@@ -1,6 +1,10 @@
 """`IndexKeeper`: which indexes a transaction reads, updates and builds.
 
 A row of its own says that an index is built, because an empty index has no rows.
+
+While a sweep builds an index, that holds exactly the records whose place is at most the sweep's cursor. No
+code can read it, and each command updates it once, at its end. Clearing or assigning the source gives the
+records other places, so the build then starts again.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -8,14 +12,23 @@ from functools import partial
 from threading import get_ident
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from mosaik.errors import AdditionNotInForce
 from mosaik.machines.machine.indexes.declaration import DeclaredIndex
 from mosaik.machines.machine.indexes.entries import scan
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.indexes.view import IndexView
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.machines.machine.sweeps.store import (
+    SWEEPS,
+    SweepKind,
+    find_sweep,
+    own_key,
+    sweep_changes,
+)
 from mosaik.machines.machine.views.access import Access
-from mosaik.machines.machine.views.view import elements_of
+from mosaik.machines.machine.views.view import ContainerView, elements_of
 
 #: Starts the name of the row that holds the definition with which an index was built.
 _BUILT: Final = "@index "
@@ -58,16 +71,18 @@ class IndexKeeper:
         """Return what the code gets for an attribute that was just loaded."""
         if (index := self._scope.indexes.get(name)) is None:
             return value
-        is_built = _is_built(index, self._access.rows)
+        is_built = is_complete(index, self._access.rows)
         if not is_built:
-            if index.retired <= self._scope.version:
+            # Once a command has returned, only this class loads an index.
+            has_returned = self._is_final and not self._access.is_query
+            if has_returned or index.retired <= self._scope.version:
                 return value
             if name not in self._scope.may_build:
-                raise AdditionNotInForce.of(f"it reads the index {index.where}")
+                raise _not_readable(index, self._access.rows)
             source = self._get(index.definition.source)
             if self._access.is_query:
                 return scan(index, source)
-            self._marks.append((DEFINE, _BUILT + name, VALUE, index.text))
+            self._marks.append(built_mark(index))
         if self._access.is_query:
             return value
         table = elements_of(value)
@@ -93,18 +108,36 @@ class IndexKeeper:
                 self._get(name)
                 self._refresh(index)
         self._is_final = is_final
+        if is_final and SWEEPS in self._access.rows.heads:
+            for index in self._scope.indexes.values():
+                self._update_unfinished(index)
+
+    def _update_unfinished(self, index: DeclaredIndex) -> None:
+        name, rows = index.definition.source, self._access.rows
+        is_retired = index.retired <= self._scope.version
+        if name not in self._loaded or index.name in self._trackers or is_retired:
+            return
+        key, source = own_key(SweepKind.INDEX, index.name), self._loaded[name]
+        if (sweep := find_sweep(rows, key)) is None or sweep.cursor is None:
+            return
+        if isinstance(source, ContainerView) and elements_of(source).origin == name:
+            table = elements_of(self._get(index.name))
+            Tracker(index, table, is_built=True, cursor=sweep.cursor).update(source)
+        else:
+            again = replace(sweep, cursor=None, done=0, total=len(source))
+            self._marks += [(DROP, index.name), *sweep_changes(rows, {key: again})]
 
     def _is_due(self, index: DeclaredIndex) -> bool:
         if index.retired <= self._scope.version:
             return False
         if index.name in self._trackers:
             return True
-        if _is_built(index, self._access.rows):
+        if is_complete(index, self._access.rows):
             return index.definition.source in self._loaded
         return index.name in self._scope.must_build
 
     def finish(self) -> list[Change]:
-        """Do the final update if it is still due, and return the changes that mark indexes as built."""
+        """Do the final update if it is still due, and return the changes to the indexes' own rows."""
         self.update(is_final=True)
         return self._marks.copy()
 
@@ -114,12 +147,27 @@ class IndexKeeper:
         del self._get, self._loaded
 
 
-def _is_built(index: DeclaredIndex, rows: Rows) -> bool:
+def _not_readable(index: DeclaredIndex, rows: Rows) -> AdditionNotInForce:
+    if (sweep := find_sweep(rows, own_key(SweepKind.INDEX, index.name))) is None:
+        return AdditionNotInForce.of(f"it reads the index {index.where}")
+    return AdditionNotInForce(
+        f"not applied: it reads the index {index.where}, which is being built ({sweep.done:,} of "
+        f"{sweep.total:,} rows). Try again later; `mosaik status` shows the progress"
+    )
+
+
+def built_mark(index: DeclaredIndex) -> Change:
+    """Return the change that makes an index readable."""
+    return DEFINE, _BUILT + index.name, VALUE, index.text
+
+
+def is_complete(index: DeclaredIndex, rows: Rows) -> bool:
+    """Return True if an index is built, and with this definition."""
     return rows.heads.get(_BUILT + index.name) == (VALUE, index.text)
 
 
 def drop_obsolete(indexes: Mapping[str, DeclaredIndex], rows: Rows) -> list[Change]:
     """Return the changes that remove each built index that is not among these."""
     built = {name.removeprefix(_BUILT) for name in rows.heads if name.startswith(_BUILT)}
-    kept = {name for name, it in indexes.items() if _is_built(it, rows)}
+    kept = {name for name, it in indexes.items() if is_complete(it, rows)}
     return [(DROP, prefix + name) for name in sorted(built - kept) for prefix in ("", _BUILT)]

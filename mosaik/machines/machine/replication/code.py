@@ -30,6 +30,8 @@ from mosaik.machines.machine.replication.default_edits import (
     edited_fingerprints,
     require_large_defaults,
 )
+from mosaik.machines.machine.sweeps.planning import describe_lost_mark
+from mosaik.machines.machine.sweeps.store import SweepKind, sweeps_in
 from mosaik.primitives.machine_record import MachineRecord, with_protocol
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
@@ -176,7 +178,9 @@ class RowsCode(MachineCode):
         return compare_calls(self._name, recorded, own, defaults, in_force)
 
     def stored_names(self) -> list[str]:
-        return sorted(self._runner.rows.heads)
+        rows = self._runner.rows
+        deletions = (key for key, sweep in sweeps_in(rows) if sweep.kind is SweepKind.DELETION)
+        return sorted([*rows.heads, *deletions])
 
     def require_state(self, record: MachineRecord) -> None:
         state, schema = self._definition.state, self._definition.row_schema(record)
@@ -185,6 +189,8 @@ class RowsCode(MachineCode):
             if name not in state.attributes and attribute.index is None and name in stored:
                 raise GroupMismatch(describe_undeclared(name, f"{self._name}."))
         if refusal := describe_refusals([*contradicted_defaults(state, schema, stored)]):
+            raise GroupMismatch(refusal)
+        if refusal := describe_lost_mark(self._definition, record, self.stored_names()):
             raise GroupMismatch(refusal)
         require_large_defaults(state, record, self._runner.rows)
         declared = {each.method.name for each in self._definition.commands.values()}

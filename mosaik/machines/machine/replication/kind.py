@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Iterator
 from itertools import chain
 from typing import Final
 
+from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.runtime.machine.kind import ListedTimer, Propose
@@ -12,11 +13,12 @@ from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.port import CorePort
 from mosaik.machines.machine.declarations.schedule import (
     CancelTimer,
+    RetryTimer,
     Timer,
     check_key,
     failed_timers_in,
     failures_of,
-    timers_in,
+    timers_and_sequels,
 )
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
@@ -24,6 +26,7 @@ from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
+from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, sweeps_in
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.schema.calls.names import TASK_PREFIX, name_in
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -47,13 +50,26 @@ class _Schedule:
     async def find_holders(self, commands: Collection[str]) -> dict[str, str]:
         rows, wanted = self._runner.rows.fork(), frozenset(commands)
         held = chain(
-            ((name_in(timer.command), timer.key) for timer in timers_in(rows)),
+            ((name_in(timer.command), timer.key) for timer in timers_and_sequels(rows)),
             ((TASK_PREFIX + it.name, it.id) for it in TaskStore(rows).all() if not it.every_ms),
         )
         return await asyncio.to_thread(lambda: {name: key for name, key in held if name in wanted})
 
     def cancellation(self, key: str) -> CancelTimer:
+        sweep = find_sweep(self._runner.rows, check_key(key))
+        if sweep is not None and sweep.kind is not SweepKind.BACKFILL:
+            raise ConfigError(
+                f"the timer {key!r} is mosaik's own, and the schema in force needs its work. To give "
+                "up an index, deploy code without it"
+            )
         return CancelTimer(check_key(key))
+
+    def retry(self, key: str) -> RetryTimer:
+        return RetryTimer(check_key(key))
+
+    def stopped_schema_work(self) -> list[str]:
+        sweeps = sweeps_in(self._runner.rows)
+        return [key for key, it in sweeps if it.fault and it.kind is not SweepKind.BACKFILL]
 
 
 class EffectsKind:
@@ -85,7 +101,9 @@ class EffectsKind:
         return _Schedule(self._runner)
 
     def failed_timers(self) -> Iterator[ListedTimer]:
-        return (_listed(self._runner, each) for each in failed_timers_in(self._runner.rows))
+        rows = self._runner.rows
+        plain = (each for each in failed_timers_in(rows) if find_sweep(rows, each.key) is None)
+        return (_listed(self._runner, each) for each in plain)
 
     def tasks(self, now_ms: int, *, is_safe_mode: bool) -> AppliedTasks:
         return AppliedTasks(self._runner, now_ms, is_safe_mode=is_safe_mode)

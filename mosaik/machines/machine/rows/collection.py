@@ -17,7 +17,8 @@ from the garbage collector, which would otherwise visit every row in each full c
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from operator import length_hint
+from itertools import compress
+from operator import length_hint, not_
 from typing import Any, Final
 
 import msgspec
@@ -41,7 +42,8 @@ join_key: Final = msgspec.msgpack.Encoder().encode
 split_key: Final = msgspec.msgpack.Decoder().decode
 
 
-def _identity(key: Cell) -> Any:
+def identity_of(key: Cell) -> Any:
+    """Return what `Collection.find` takes for the key of a row."""
     return split_key(key)[0] if type(key) is bytes else key
 
 
@@ -55,6 +57,9 @@ class _Leaf(msgspec.Struct, gc=False):
         untrack(self.places)
         untrack(self.keys)
         untrack(self.values)
+
+    def cell_ids(self) -> Iterator[tuple[int, int]]:
+        return zip(map(id, self.keys), map(id, self.values), strict=True)
 
 
 class Collection:
@@ -91,6 +96,19 @@ class Collection:
         self._own_shards = {}
         return fork
 
+    def fork_keys(self) -> "Collection":
+        """Return a fork in which each value is None, and which is not indexed."""
+        fork = Collection(is_indexed=False)
+        fork.count = self.count
+        fork.length = sum(sum(map(length_hint, leaf.keys)) for leaf in self._leaves)
+        fork.has_encoded_keys = self.has_encoded_keys
+        fork._leaves = [
+            _Leaf(None, it.places, it.keys, [None] * len(it.keys)) for it in self._leaves
+        ]
+        fork._bounds = self._bounds.copy()
+        self._owner = object()
+        return fork
+
     def find(self, identity: Cell) -> Any:
         """Return the place of the key with this identity, or None."""
         return self._shards.get(hash(identity) % _SHARDS, _NO_SHARD).get(identity)
@@ -123,6 +141,23 @@ class Collection:
                 yield (
                     (places[::-1], keys[::-1], values[::-1]) if reverse else (places, keys, values)
                 )
+
+    def after(self, place: Any) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Yield the place, key and value of each row after a place, or of all for None; see `scan`."""
+        low = None if place is None else place + (1 if type(place) is int else b"\0")
+        for columns in self.scan(low):
+            yield from zip(*columns, strict=True)
+
+    def changed_since(self, fork: "Collection") -> Iterator[tuple[Any, Cell, Cell]]:
+        """Yield at least those rows whose key and value no row of an earlier fork has."""
+        shared = set(map(id, fork._leaves))
+        for leaf in self._leaves:
+            if id(leaf) in shared or not leaf.places:
+                continue
+            first, last = (bisect_right(fork._bounds, leaf.places[at]) for at in (0, -1))
+            known = set[object]().union(*map(_Leaf.cell_ids, fork._leaves[first : last + 1]))
+            is_new = map(not_, map(known.__contains__, leaf.cell_ids()))
+            yield from compress(zip(leaf.places, leaf.keys, leaf.values, strict=True), is_new)
 
     def count_between(self, low: Any, high: Any) -> int:
         """Count the rows from `low` and below `high`, which is greater, without visiting them."""
@@ -210,7 +245,7 @@ class Collection:
             self.count += len(self._leaves[-1].places)
         if self.is_indexed:
             # As `_index` does. Its three calls per row would be most of the time of a restore.
-            identities = map(_identity, keys) if self.has_encoded_keys else keys
+            identities = map(identity_of, keys) if self.has_encoded_keys else keys
             own = self._own_shards.get
             for identity, place in zip(identities, places, strict=True):
                 shard = own(hash(identity) % _SHARDS) or self._own_shard(identity)
@@ -238,10 +273,10 @@ class Collection:
         return shard
 
     def _index(self, key: Cell, place: Any) -> None:
-        identity = _identity(key)
+        identity = identity_of(key)
         self._own_shard(identity)[identity] = place
 
     def _unindex(self, key: Cell, place: Any) -> None:
-        identity = _identity(key)
+        identity = identity_of(key)
         if self.find(identity) == place:  # A key that moves may have reached its new place first.
             del self._own_shard(identity)[identity]

@@ -30,6 +30,8 @@ DEFINE: Final = 2
 DROP: Final = 3
 #: `(MOVE, {new: old})` renames collections, all at once.
 MOVE: Final = 4
+#: `(COPY_KEYS, name, source)` defines a collection with the places and keys of another. It is new in 0.12.
+COPY_KEYS: Final = 5
 
 Change = Sequence[Any]
 
@@ -87,6 +89,9 @@ class Rows:
                 moves = change[1].items()
                 self.heads.update({new: self.heads.pop(old) for new, old in moves})
                 self.collections.update({new: self.collections.pop(old) for new, old in moves})
+            elif operation == COPY_KEYS:
+                self.heads[change[1]] = SORTED, None
+                self.collections[change[1]] = self.collections[change[2]].fork_keys()
             else:
                 raise CodecError(f"the change of kind {operation!r:.20} needs a newer mosaik")
 

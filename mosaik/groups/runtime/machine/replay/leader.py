@@ -6,8 +6,10 @@ from mosaik.consensus import Consensus, Refused, Submit
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose, Upgrade
 from mosaik.groups.runtime.machine.replay.clock import LeaderClock
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.primitives.entry import EntryKind
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.state_machine import Timers
 
 
@@ -31,6 +33,12 @@ class ReplayLeader:
     ) -> None:
         token = self._port.expect(reply)
         self._port.inbox.append(Submit(token, payloads, is_forwarded=is_forwarded))
+
+    def prepare_for(self, record: MachineRecord) -> None:
+        return None
+
+    def sweeps(self) -> list[SweepReport]:
+        return []
 
     def upgrade(self, upgrade: Upgrade) -> None:
         def on_reply(reply: Reply) -> None:

@@ -21,6 +21,9 @@ Only the defaults that `MachineCode.amended` adds need no other member.
 **Members of mosaik 0.11** get the same declaration as any other. It never equals theirs, so no leader of
 either release changes the schema while both are present. Replacing their record is a change like any other.
 
+**Obstacles.** A record of a `Machine` may have to wait for work on its rows. Commands go on meanwhile, as
+they do while a member is missing.
+
 **Requests.** A call of `Group.upgrade` repeats its request, and the leader answers each with its progress.
 After a failed migration, only a call that the leader has not seen before starts another.
 
@@ -35,6 +38,7 @@ A query is judged when it runs, which for a strong query is after its own barrie
 """
 
 import logging
+import time
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
@@ -47,7 +51,7 @@ from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.bonds.wire import MachineInfo, UpgradeReply, UpgradeRequest
 from mosaik.groups.runtime.machine.apply import Applier
-from mosaik.groups.runtime.machine.kind import Leader, Upgrade
+from mosaik.groups.runtime.machine.kind import Leader, Obstacle, Upgrade
 from mosaik.groups.runtime.machine.query_failures import report_query_failure
 from mosaik.groups.runtime.machine.versions.failure import MigrationFailure, announce
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
@@ -156,7 +160,11 @@ class Activation:
             declaration=self._code.declaration,
         )
         self._proposal: _Proposal | None = None
+        self._proposed_at = 0.0
         self._was_refused = False
+        #: What the due record waits for at this leader, and whether it is due because of a request.
+        self.obstacle: Obstacle | None = None
+        self._is_awaited = False
         self._failure: tuple[MigrationFailure, _Proposal] | None = None
         self._seen_calls: deque[bytes] = deque(maxlen=_MAX_CALLS)
         self.replies: Final[dict[bytes, UpgradeReply | None]] = {}
@@ -194,6 +202,10 @@ class Activation:
         proposal = self._pending(view)
         version = proposal.record.version if proposal else 0
         return version if version > self._applier.version else None
+
+    def pending_seconds(self, view: View) -> float:
+        """Return for how long this node has been putting a record in force as the leader, or 0."""
+        return time.monotonic() - self._proposed_at if self._pending(view) else 0.0
 
     def initial_record(self) -> bytes:
         """Return the record for a new cluster: the newest versions that all bonded peers implement."""
@@ -378,21 +390,35 @@ class Activation:
                 refusal += f". The log of {leader} has the traceback. Deploy a fix"
         else:
             self.poll(is_requested=True)
-        is_underway = self._pending(view) is not None
+            if self.obstacle is not None and self.obstacle.needs_operator:
+                refusal = f"{self.obstacle.reason}. `mosaik status` says what to do"
+        is_underway = self._pending(view) is not None or self.obstacle is not None
         return UpgradeReply(call, self._applier.version, is_underway, refusal)
 
     def poll(self, *, is_requested: bool = False) -> None:
         """At the leader, append a record if one is due. A request overrides ``auto_upgrade``."""
         view, was_refused, self._was_refused = self._port.view, self._was_refused, False
+        if view is None or not view.is_leader:
+            self.obstacle, self._is_awaited = None, False
         # Leave a retry to a later turn, or a leadership transfer would refuse it in a busy loop.
         if view is not None and not was_refused and self.is_current(view):
             previous = self._applier.machine_record
-            record = self._due_record(view, is_requested=is_requested)
+            is_requested = is_requested or self._is_awaited
+            record = self._next_record(view, is_requested=is_requested)
+            self._is_awaited = is_requested and not (
+                self.obstacle is None or self.obstacle.needs_operator
+            )
             has_failed = self._failure is not None and self._failure[1].record == record
             if record != previous and not has_failed:
                 self._propose(_Proposal(view.cluster_id, view.term, previous, record, is_requested))
         self._hold_until_recorded()
         announce(self.failure, self._applier.version, self._bonds)
+
+    def _next_record(self, view: View, *, is_requested: bool) -> MachineRecord:
+        """Return the due record, or the one under which commands can go on while that has to wait."""
+        record = self._due_record(view, is_requested=is_requested)
+        self.obstacle = self._leader.prepare_for(record)
+        return self._code.amended(self._applier.machine_record) if self.obstacle else record
 
     def _due_record(self, view: View, *, is_requested: bool) -> MachineRecord:
         """Return the record that should be in force. It may be the one that is."""
@@ -432,6 +458,7 @@ class Activation:
 
     def _propose(self, proposal: _Proposal) -> None:
         self._proposal = proposal
+        self._proposed_at = time.monotonic()
         try:
             encoded = machine_record_codec.encode(proposal.record)
         except FrameTooLarge as cause:
@@ -467,10 +494,10 @@ class Activation:
         view, proposal = self._port.view, self._proposal
         assert view is not None
         assert proposal is not None
-        if self._due_record(view, is_requested=proposal.is_requested) == proposal.record:
+        if self._next_record(view, is_requested=proposal.is_requested) == proposal.record:
             return True
         self._proposal = None
-        if (version := proposal.record.version) > self._applier.version:
+        if (version := proposal.record.version) > self._applier.version and not self.obstacle:
             members = self.members(view).items()
             lagging = [peer.short for peer, it in members if it is None or it.version < version]
             message = (

@@ -118,7 +118,7 @@ class MachineCode:
         return [addition(f"version {self.version}")] if self.version > record.version else []
 
     def stored_names(self) -> list[str]:
-        """Return the names that have rows. `require_state` judges code by them."""
+        """Return the names that have rows, and of running deletions. `require_state` judges code by them."""
         return []
 
     def require_state(self, record: MachineRecord) -> None:

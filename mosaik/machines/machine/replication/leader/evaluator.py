@@ -49,9 +49,11 @@ from mosaik.errors import ApplyError
 from mosaik.groups.config import ConsensusConfig
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
 from mosaik.groups.tracing import TraceTable
+from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.migration import Migration
 from mosaik.machines.machine.replication.leader.tip import FailureHandler, Tip
+from mosaik.machines.machine.sweeps.store import count_sweeps
 from mosaik.primitives.entry import HEADER_SIZE, EntryKind
 from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.state_machine.protocol.calls import text_of
@@ -81,6 +83,7 @@ class _Upgrade(NamedTuple):
     record: bytes
     on_failed: Callable[[ApplyError], None]
     confirm: Callable[[], bool]
+    row_check: RowCheck | None = None
 
 
 class Proposal(NamedTuple):
@@ -176,12 +179,13 @@ class Evaluator:
         record: bytes,
         on_failed: Callable[[ApplyError], None],
         confirm: Callable[[], bool],
+        row_check: RowCheck | None = None,
     ) -> None:
         """Migrate to a version and append its record, unless the leadership ends first.
 
         ``confirm`` is called just before that append. If it returns False, the migration is discarded.
         """
-        self._upgrade = _Upgrade(version, record, on_failed, confirm)
+        self._upgrade = _Upgrade(version, record, on_failed, confirm, row_check)
         self.drop_tip()
 
     # -- one turn -----------------------------------------------------------------------------------
@@ -275,7 +279,12 @@ class Evaluator:
         migration = self._migration
         upgrade = self._upgrade or self._version_in_force()
         if migration is None:
-            self._migration = Migration(self._runner, self._applier, position, upgrade.record)
+            # A command that was in flight may have started a backfill, for which the record must wait.
+            if count_sweeps(self._runner.rows) and not upgrade.confirm():
+                self._upgrade = upgrade = self._version_in_force()
+            self._migration = Migration(
+                self._runner, self._applier, position, upgrade.record, upgrade.row_check
+            )
             self._spawn(self._migration.run)
             return None
         if len(migration.entries) <= 1:

@@ -10,6 +10,7 @@ from collections import deque
 from mosaik.consensus import Position
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.migration_parts import encode_part
 from mosaik.primitives.entry import EntryKind
@@ -23,11 +24,19 @@ class Migration:
     Once it `has_run`, it has an `error` or the `entries` that remain to be appended.
     """
 
-    def __init__(self, runner: Runner, applier: Applier, position: Position, record: bytes) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        applier: Applier,
+        position: Position,
+        record: bytes,
+        row_check: RowCheck | None,
+    ) -> None:
         self._runner = runner
         self._isolation = applier.isolation
         self._draft = runner.fork()
         self._draft.follows_commands = applier.metadata(b"").first_command > 0
+        self._draft.row_check = row_check
         cursor = Cursor(position.term, position.index)
         self._context = applier.context_at(position.time_ms)._replace(cursor=cursor, checksum=0)
         self._record = record

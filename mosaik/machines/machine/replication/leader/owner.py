@@ -11,14 +11,18 @@ from typing import Final
 from mosaik._util.loops import start_in_thread
 from mosaik.consensus import Accepted, Consensus, Submit
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
-from mosaik.groups.runtime.machine.kind import Propose, Upgrade
+from mosaik.groups.runtime.machine.kind import Obstacle, Propose, Upgrade
+from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.alarm import Alarm
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator, Proposal
+from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
+from mosaik.machines.machine.sweeps.store import find_sweep
 from mosaik.machines.machine.tasks.commands import FinishRun
+from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.calls import name_of
 
 log = logging.getLogger("mosaik.groups")
@@ -56,6 +60,7 @@ class MachineLeader:
         self.evaluator: Final = Evaluator(
             machine, runner, applier, self._spawn, self._on_failed, port.traces
         )
+        self._readiness = Readiness(port, runner, applier)
         self._resigned_term = 0
         self._owes_pause = False
         self._paused_until = -inf
@@ -65,13 +70,24 @@ class MachineLeader:
     ) -> None:
         self.evaluator.submit(payloads, reply, is_forwarded=is_forwarded)
 
+    def prepare_for(self, record: MachineRecord) -> Obstacle | None:
+        return self._readiness.prepare_for(record)
+
+    def sweeps(self) -> list[SweepReport]:
+        return self._readiness.reports()
+
     def upgrade(self, upgrade: Upgrade) -> None:
-        self.evaluator.upgrade(upgrade.version, upgrade.record, upgrade.on_failed, upgrade.confirm)
+        check = self._readiness.finished_check
+        self.evaluator.upgrade(
+            upgrade.version, upgrade.record, upgrade.on_failed, upgrade.confirm, check
+        )
         self._port.turns.request()
 
     def follow_leadership(self) -> None:
         self.evaluator.follow(self._port.view)
         self._worker.follow_leadership()
+        if self._port.view is None or not self._port.view.is_leader:
+            self._readiness.cancel()
 
     async def drain(self) -> None:
         await self._worker.drain()
@@ -130,6 +146,8 @@ class MachineLeader:
             if timer.due_ms > time_ms:
                 break
             yield FireTimer(timer.key)
+            if find_sweep(self._runner.rows, timer.key) is not None:
+                break  # A command waits for one slice at most, however many sweeps there are.
 
     def _spawn(self, function: Callable[[], None]) -> None:
         start_in_thread(None, function).add_done_callback(lambda _: self._port.wake())

@@ -1,0 +1,49 @@
+"""`MachineContext`: what a command or a query knows of its place in the log."""
+
+from typing import Any, NamedTuple
+
+from mosaik.errors import ConfigError
+from mosaik.machines.machine.declarations.backfills import Backfill
+from mosaik.machines.machine.declarations.running import active_runner
+from mosaik.primitives.position import Cursor
+from mosaik.state_machine.protocol.calls import Command
+
+
+class MachineContext(NamedTuple):
+    """What `Machine.context` returns: an `ApplyContext` without the checksum, which covers the effects.
+
+    Attributes:
+        cursor: The term and index of the command's log entry.
+        time_ms: The log time of the entry, in Unix milliseconds. It never decreases.
+        group: The group's id.
+        version: The machine version in force.
+        caller: The name in the credential of the client that sent the command, or None.
+    """
+
+    cursor: Cursor
+    time_ms: int
+    group: bytes
+    version: int
+    caller: str | None
+
+    def start(self, backfill: Backfill, *, key: str, then: Command[Any] | None = None) -> None:
+        """From a command or from `Machine.migrate`, start a `backfill`. If that raises, none starts.
+
+        A backfill is a timer, so `Machine.cancel` and ``mosaik timer`` work with its key.
+
+        Args:
+            backfill: A method of this machine and its arguments, such as ``Trail.anonymize(email)``.
+            key: A name of up to 1,024 characters, which no timer or running backfill has. To start one
+                again from its first row, cancel it first.
+            then: A command that runs once after the last row, as a timer's does.
+
+        Raises:
+            CodecError: A call is not one of this machine.
+            ConfigError: No command is running, the key is in use, 1,000 backfills are running, or the
+                arguments of both calls exceed 64 KiB.
+            AdditionNotInForce: Some member's code lacks the backfill.
+        """
+        runner = active_runner()
+        if runner is None or runner.current.transaction.access.is_query:
+            raise ConfigError("context.start() works only in a command or in migrate()")
+        runner.start_backfill(backfill, key, then)

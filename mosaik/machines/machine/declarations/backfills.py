@@ -1,0 +1,119 @@
+"""The `backfill` decorator.
+
+The call of a backfill is encoded and recorded as that of a command, and a timer holds it. So a new backfill
+comes into force as an addition, and a running one outlives edits as any timer does.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
+
+import msgspec
+
+from mosaik.encoding.annotations import bare_type, union_members, variables_of
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine.declarations.methods import TypedMethod
+from mosaik.machines.machine.declarations.state import Attribute
+from mosaik.primitives.entry import InternalCommand
+from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.table import Table
+
+P = ParamSpec("P")
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Backfill(InternalCommand):
+    """A method with `backfill` and its arguments, such as ``Trail.anonymize(email)``.
+
+    `MachineContext.start` takes it.
+    """
+
+    __slots__ = ()
+
+
+class BackfillMethod(TypedMethod[Any, Any]):
+    """A method that takes a key and a row of the attribute `over`, before the arguments of its call."""
+
+    leading_parameters = 3
+
+    def __init__(self, function: Callable[..., Any], over: str, name: str | None) -> None:
+        super().__init__(function, Backfill, name, 1)
+        self.over: Final = over
+        parameters = [*inspect.signature(function).parameters.values()]
+        if sum(each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters) < 3:
+            raise ConfigError(
+                f"the backfill {function.__name__} must take a key and a row, as in "
+                f"`def {function.__name__}(self, key: KEY, row: ROW) -> None`"
+            )
+
+    def source_in(self, attributes: Mapping[str, Attribute]) -> str:
+        """Return the stored name of the attribute that it visits, or raise `ConfigError`."""
+        mappings = {it.label: name for name, it in attributes.items() if _has_keyed_rows(it)}
+        if self.over not in mappings:
+            raise ConfigError(
+                f"the backfill {self.function.__name__} is over {self.over!r}, which must be a Table, "
+                f"or a dict with a row per key. There are: {', '.join(mappings) or 'none'}"
+            )
+        return mappings[self.over]
+
+    def visitor(self, machine: Any, call: Any) -> Callable[[Any, Any], None]:
+        """Return a function that runs a call for one key and row."""
+        function = self.function
+        named: dict[str, Any] = msgspec.structs.asdict(call)
+        keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
+        positional = [named.pop(name) for name in [*named] if name not in keywords]
+
+        def visit(key: Any, row: Any) -> None:
+            # Each row gets its own arguments, or it would matter which rows share a slice.
+            others = copy_value(named) if named else named
+            if function(machine, key, row, *map(copy_value, positional), **others) is not None:
+                raise CodecError(
+                    f"the backfill {function.__name__} returned a value, which would not be stored. "
+                    f"Modify the row, or assign self.{self.over}[key]"
+                )
+
+        return visit
+
+    def refuse_as_command(self, _machine: Any, _call: Any) -> None:
+        raise CodecError(
+            f"{self.function.__name__} is a backfill; pass it to self.context.start() in a command"
+        )
+
+
+def _has_keyed_rows(attribute: Attribute) -> bool:
+    if attribute.index is not None or len([*union_members(bare_type(attribute.of))]) > 1:
+        return False
+    # A generic machine is checked once it has its arguments.
+    return attribute.has_rows(dict) or attribute.has_rows(Table) or bool(variables_of(attribute.of))
+
+
+class _BackfillDecorator(Protocol):
+    def __call__(
+        self, method: Callable[Concatenate[Any, K, V, P], None], /
+    ) -> TypedMethod[Callable[P, Backfill], Callable[Concatenate[K, V, P], None]]: ...
+
+
+def backfill(over: str, *, name: str | None = None) -> _BackfillDecorator:
+    """Declare a method of a `Machine` that the leader calls for each row of an attribute, between commands.
+
+    The method takes the key, the row, and then annotated arguments as a command does. It may do all that a
+    command may, and returns None. `MachineContext.start` starts it.
+
+    A key that the attribute has from the start until its turn is visited exactly once, with its value at
+    that moment, also through changes of leader. A key that is added later may not be. If the method raises,
+    even `Rejected`, the backfill stops before that row, and is retried as a failed timer is.
+
+    Args:
+        over: The name of an attribute that is a `Table` or a `dict`.
+        name: The backfill's name in the log. By default it is the method's name. Pass the old name when
+            you rename one that may be running.
+
+    Raises:
+        ConfigError: The attribute or the method's signature is invalid.
+    """
+    if type(over) is not str:
+        raise ConfigError('a backfill needs the name of an attribute: @backfill(over="NAME")')
+    return lambda method: BackfillMethod(method, over, name)

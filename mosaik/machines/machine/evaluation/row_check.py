@@ -1,0 +1,200 @@
+"""`RowCheck`: shows that large attributes fit the next schema, without making commands wait for that.
+
+Theory of operation
+-------------------
+Whether a row fits depends on its bytes alone. So the leader first checks a fork of the rows, in slices
+between commands. When it then puts the record in force, it checks only the rows that have changed since that
+fork.
+
+The log knows nothing of this, and a new leader starts again. A logged cursor would prove nothing: until the
+record is in force, a member with the old code or with mosaik 0.11 may lead, and store any old value behind
+it.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+from mosaik.errors import CodecError, DuplicateKey
+from mosaik.machines.machine.checks.difference import Difference
+from mosaik.machines.machine.declarations.defaults import Defaults
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.evaluation.row_names import describe_row, misfit_error
+from mosaik.machines.machine.evaluation.stale_rows import (
+    StaleHeaders,
+    layouts_in,
+    unrecorded_fields,
+)
+from mosaik.machines.machine.evaluation.workspace import Workspace
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.machines.machine.indexes.entries import duplicate_error, entry_of, place_in
+from mosaik.machines.machine.rows.collection import Cell
+from mosaik.machines.machine.rows.store import DROP, Rows
+from mosaik.machines.machine.sweeps.store import needs_slices
+from mosaik.machines.machine.views.access import Access
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.change import RowDoesNotFit
+from mosaik.schema.recorded import is_typed, read_record, structure_of
+
+
+def needs_row_check(
+    definition: Definition, rows: Rows, old: MachineRecord, new: MachineRecord
+) -> bool:
+    """Return True if a record puts this code's schema in force, and some attribute is large."""
+    return (
+        old != new
+        and any(needs_slices(rows, name) for name in definition.state.attributes)
+        and structure_of(old) != structure_of(new)
+        and is_typed(new)
+        and read_record(new).schema == definition.state_schema
+    )
+
+
+class RowCheck:
+    """The check between two `records`, for which `needs_row_check` holds. `defaults` are the first one's.
+
+    Attributes:
+        total: The rows that `start` has to visit, of which it has `done` some.
+    """
+
+    def __init__(
+        self, definition: Definition, defaults: Defaults, old: MachineRecord, new: MachineRecord
+    ) -> None:
+        self.records: Final = old, new
+        self._old, self._new = map(definition.row_schema, self.records)
+        self._drops = definition.drops(new.version)
+        self._workspace = Workspace(definition.state, self._new, defaults, self._drops)
+        # The code has the retired fields too, which the rows keep until a sweep deletes them.
+        self._differences = [
+            Difference(wide, self._new.code, self._new.history.former_tags)
+            for wide in ([self._old.stored] if is_typed(old) else [self._old.stored, None])
+        ]
+        self._checked = Rows()
+        self._misfit: RowDoesNotFit | DuplicateKey | None = None
+        self.done = self.total = 0
+
+    def start(self, rows: Rows) -> Iterator[None]:
+        """Return an iterator that checks one row of a fork in each step. Exhaust it before `finish`."""
+        rows = rows.fork()
+        stale = self._stale_headers(rows)
+        names = [name for name in self._large(rows) if self._is_concerned(name, rows, stale)]
+        indexes = [*self._narrowed_indexes(rows)]
+        sources = [each.definition.source for each in indexes]
+        self.total = sum(rows.collections[name].count for name in names + sources)
+        searches = [self._find_duplicate(rows, each) for each in indexes]
+        return chain(*searches, self._check_fork(rows, names, stale))
+
+    def _narrowed_indexes(self, rows: Rows) -> Iterator[DeclaredIndex]:
+        """Yield the large indexes that the record replaces with unique ones, unless `migrate` comes first."""
+        old, new = self.records
+        for name, before in (
+            self._old.stored.attributes.items() if new.version == old.version else ()
+        ):
+            if (index := self._workspace.indexes.get(name)) is None:
+                continue
+            after = index.definition
+            if after.is_unique and after != before.index and needs_slices(rows, after.source):
+                yield index
+
+    def _find_duplicate(self, rows: Rows, index: DeclaredIndex) -> Iterator[None]:
+        """Keep the old index if the new one cannot be built. The build finds any later duplicate."""
+        name, access, holders = index.definition.source, self._access(rows), dict[bytes, Any]()
+        source = Elements(access, name, None, rows.collections[name], name)
+        with suppress(CodecError, TypeError):  # The check or the build names such a row.
+            for _, key, cell in source.rows.after(None):
+                yield
+                self.done += 1
+                if entry := entry_of(index, source.key(key), access.decode(cell, name, False)):
+                    if (place := place_in(index, entry)) in holders:
+                        self._misfit = duplicate_error(index, holders[place], entry)
+                        return
+                    holders[place] = entry[1]
+
+    def _check_fork(self, rows: Rows, names: list[str], stale: StaleHeaders) -> Iterator[None]:
+        old, new = self.records
+        for name in names:
+            can_stay = partial(self._can_stay, self._access(rows), stale, name)
+            try:
+                for row in rows.collections[name].after(None):
+                    yield
+                    if not can_stay(*row):
+                        rows.apply([(DROP, name)])
+                        break
+                    self.done += 1
+            except RowDoesNotFit as misfit:
+                if new.version == old.version:
+                    self._misfit = misfit
+                    return
+                rows.apply([(DROP, name)])  # `migrate` may yet convert the row.
+        rows.apply([(DROP, name) for name in rows.heads.keys() - names])
+        self._checked = rows
+
+    def finish(self, rows: Rows, check: Callable[[], None]) -> tuple[set[str], list[str]]:
+        """Name the large attributes that can stay as they are, and those of them that need a deletion.
+
+        Raise `RowDoesNotFit` if a row of one does not fit. `check` may raise to end the search.
+        """
+        if self._misfit is not None:
+            raise self._misfit
+        stale = self._stale_headers(rows)
+        fitting = [name for name in self._large(rows) if self._fits(name, rows, stale, check)]
+        attributes = self._new.stored.attributes.items()
+        # An index has only values that its source has.
+        indexes = {name for name, it in attributes if it.index and it.index.source in fitting}
+        with_records = [name for name in fitting if rows.collections[name].has_encoded_values]
+        return {*fitting, *indexes}, with_records if stale.has_new_retirement else []
+
+    def _fits(self, name: str, rows: Rows, stale: StaleHeaders, check: Callable[[], None]) -> bool:
+        if not self._is_concerned(name, rows, stale):
+            return True
+        collection, access = rows.collections[name], self._access(rows)
+        unchecked = collection.after(None)
+        if self._checked.heads.get(name) == rows.heads[name]:
+            unchecked = collection.changed_since(self._checked.collections[name])
+        for row in unchecked:
+            check()
+            if not self._can_stay(access, stale, name, *row):
+                return False
+        return True
+
+    def _access(self, rows: Rows) -> Access:
+        return Access(rows, self._workspace.codec, lambda: None, is_query=False)
+
+    def _stale_headers(self, rows: Rows) -> StaleHeaders:
+        layouts = layouts_in(rows, self._workspace.classes)
+        old, unrecorded = self.records[0], unrecorded_fields(self._new)
+        is_exact = is_typed(old) and read_record(old).schema is not None
+        return StaleHeaders(self._old, layouts, self._drops, unrecorded, is_exact=is_exact)
+
+    def _large(self, rows: Rows) -> Iterator[str]:
+        """Yield the large attributes, but not one whose container `Transition` has to convert or refuse."""
+        header_of = self._access(rows).header
+        for name, attribute in self._new.stored.attributes.items():
+            if attribute.index is None and needs_slices(rows, name):
+                head = rows.heads[name]
+                if not any(each.find(name, head, None, header_of) for each in self._differences):
+                    yield name
+
+    def _is_concerned(self, name: str, rows: Rows, stale: StaleHeaders) -> bool:
+        has_stale_keys = stale.has_new_retirement and rows.collections[name].has_encoded_keys
+        is_narrower = any(each.concerns(name, rows) for each in self._differences)
+        return is_narrower or has_stale_keys or stale.may_be_urgent
+
+    def _can_stay(
+        self, access: Access, stale: StaleHeaders, name: str, place: Any, key: Cell, cell: Cell
+    ) -> bool:
+        """Return False if a row must be rewritten with the record. Raise if it does not fit."""
+        where, head = self._workspace.attributes[name].where, access.rows.heads[name]
+        if is_urgent := bool(stale.all) and stale.is_urgent(key, cell):
+            try:
+                cell = access.encode(access.decode(cell, where, shared=False), where)
+            except CodecError as error:
+                row = describe_row(access, name, where, place)
+                raise misfit_error(row, "holds a value or an earlier default") from error
+        for difference in self._differences:
+            if misfit := difference.find(name, head, (key, cell), access.header):
+                raise misfit_error(describe_row(access, name, where, place), f"holds {misfit.text}")
+        return not is_urgent

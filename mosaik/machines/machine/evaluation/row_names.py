@@ -1,0 +1,33 @@
+"""Name a row in a message. That quotes its key, and never its value."""
+
+from typing import Any
+
+from mosaik.errors import CodecError
+from mosaik.machines.machine.rows.collection import split_key
+from mosaik.machines.machine.views.access import Access
+from mosaik.schema.change import RowDoesNotFit
+from mosaik.state_machine.protocol.calls import preview
+
+
+def describe_row(access: Access, name: str, where: str, place: Any) -> str:
+    """Return a text such as "Shop.orders['a']". The place None stands for the whole attribute."""
+    if place is None:
+        return where
+    collection = access.rows.collections[name]
+    key: Any = (collection.get(place) or (None,))[0]
+    if type(place) is int and not collection.is_indexed:
+        return f"{where}[{place - collection.end(0)}]"
+    exact = split_key(key)[1] if collection.is_indexed and type(key) is bytes else key
+    try:
+        return f"{where}[{preview(access.decode(exact, name, False))}]"
+    except CodecError:
+        return f"{where}[...]"
+
+
+def misfit_error(row: str, fault: str) -> RowDoesNotFit:
+    """Return the error for a row that keeps the next schema from coming into force."""
+    return RowDoesNotFit(
+        f"{row} {fault}, which this code does not allow. Change that with a command that "
+        "reads no such value, and run `mosaik upgrade`. Or deploy code that allows it, or a "
+        "higher version that converts it in migrate()"
+    )

@@ -1,0 +1,92 @@
+"""Find the rows that the next schema needs in another form, by the headers that they name."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from mosaik.machines.machine.cells import HEADERS
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.rows.collection import Cell
+from mosaik.machines.machine.rows.store import Rows
+from mosaik.state_machine.values.classes import Classes, Layout
+from mosaik.state_machine.values.shapes import EXTRA, UnsupportedValue
+
+
+def layouts_in(rows: Rows, classes: Classes) -> Iterator[tuple[bytes, Layout]]:
+    """Yield the id and the layout of each header that these classes can read."""
+    collections = rows.collections
+    for names, _, headers in collections[HEADERS].scan() if HEADERS in collections else ():
+        for name, header in zip(names, headers, strict=True):
+            with suppress(UnsupportedValue):  # A header outlives the last value of its class.
+                yield name, classes.layout(header)
+
+
+def names_any(cell: Cell, texts: Iterable[bytes]) -> bool:
+    """Return True if a cell may have one of these ids of headers, or names."""
+    return type(cell) is bytes and any(map(cell.__contains__, texts))
+
+
+def unrecorded_fields(new: RowSchema) -> set[tuple[Any, str]]:
+    """Return the fields in force for which the next record has no default."""
+    return {
+        each.key
+        for each in new.fields()
+        if each.is_in_force and each.field.stored_name not in new.defaults.fields.get(each.tag, ())
+    }
+
+
+class StaleHeaders:
+    """The headers that have a field which the version `drops` retires, or lack an `unrecorded` one.
+
+    If `old` `is_exact`, no row has a field that it lacks.
+
+    Attributes:
+        all: The ids of those, and of the ones with a field that this code lacks.
+        has_new_retirement: Whether one has a retired field that the schema `old` still stores.
+    """
+
+    def __init__(
+        self,
+        old: RowSchema,
+        layouts: Iterable[tuple[bytes, Layout]],
+        drops: int,
+        unrecorded: set[tuple[Any, str]],
+        *,
+        is_exact: bool = False,
+    ) -> None:
+        retired = {
+            each.key: each.field.stored_name
+            for each in old.with_marks(0, old.code).fields()
+            if each.field.retired <= drops
+        }
+        in_force = retired.keys() & {each.key for each in old.fields() if each.is_in_force}
+        self.all: Final[list[bytes]] = []
+        self.has_new_retirement = False
+        self._urgent: list[bytes] = []
+        self._with_extra: list[bytes] = []
+        self._extra_names = [retired[key].encode() for key in in_force]
+        for name, layout in layouts:
+            cls = layout.shape.cls
+            lacking = {(cls, it.name) for it in layout.added if it.name not in layout.skipped}
+            declared = {key for key in retired.keys() - lacking if key[0] is cls}
+            # Before a field was declared, it may have been stored as an attribute or an extra field.
+            undeclared = {field for _, field in in_force & lacking}
+            may_lose_field = bool(layout.removed) and not is_exact
+            if may_lose_field or lacking & unrecorded or not undeclared.isdisjoint(layout.names):
+                self._urgent.append(name)
+            elif undeclared and EXTRA in layout.names:
+                self._with_extra.append(name)
+            elif not (declared or layout.removed):
+                continue
+            self.all.append(name)
+            self.has_new_retirement |= not declared.isdisjoint(in_force)
+
+    @property
+    def may_be_urgent(self) -> bool:
+        """False if `is_urgent` is False for every row without an encoded key."""
+        return bool(self._urgent or self._with_extra)
+
+    def is_urgent(self, key: Cell, cell: Cell) -> bool:
+        """Return True if a row would be misread under the next schema, so that no sweep can rewrite it."""
+        has_extra = names_any(cell, self._with_extra) and names_any(cell, self._extra_names)
+        return has_extra or names_any(cell, self._urgent) or names_any(key, self.all)

@@ -1,0 +1,22 @@
+"""Sweeps: work on all rows of an attribute, in slices between ordinary commands.
+
+Theory of operation
+-------------------
+A *sweep* builds an index, deletes the values of retired fields, or runs a backfill. It is a timer with a
+cursor. When the timer fires, the leader visits the rows after the cursor for a few milliseconds. The effects
+of that *slice* also move the cursor and set the timer again. They are one log entry, so each row is visited
+once, whichever member leads. Only effects are logged, so a slice can be cut by the clock.
+
+A slice that raises has no effect, and is repeated with half as many rows. If a single row raises, the sweep
+stays before it, and is retried as any failed timer is.
+
+Commands go on meanwhile, and each kind of sweep has a rule for them:
+
+* An index holds exactly the records up to the cursor. Commands maintain those; see `indexes.keeper`.
+* A retired field reads as its default before it is deleted, and no command can store it.
+* A backfill goes by key. The places of a dict change, so there it follows a copy of the keys.
+
+`store` has the rows of the sweeps, and `slices` runs them. `planning` says which sweeps a new record starts,
+and for which it waits. The check of the rows that precedes a record writes nothing, so it is no sweep; see
+`evaluation.row_check`.
+"""

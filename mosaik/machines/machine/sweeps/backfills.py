@@ -1,0 +1,78 @@
+"""Start a backfill from a command or a hook."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from mosaik.errors import CodecError, ConfigError, DuplicateKey, Rejected
+from mosaik.machines.machine.declarations.backfills import BackfillMethod
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.evaluation.inner_call import InnerCall
+from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
+from mosaik.schema.calls.names import name_in
+from mosaik.state_machine.values.keys import table_place_of
+from mosaik.state_machine.values.table import Table
+
+#: The limit for the call of a backfill and the command that follows it. Each slice logs them again.
+_MAX_CALL_BYTES: Final = 64 << 10
+
+
+def new_backfill(
+    definition: Definition, transaction: Transaction, call: bytes, then: bytes
+) -> Sweep:
+    """Return the sweep for two encoded calls, of which the second may be empty."""
+    name = name_in(call)
+    if len(call) + len(then) > _MAX_CALL_BYTES:
+        raise ConfigError(
+            f"the arguments of the backfill {name} take more than {_MAX_CALL_BYTES >> 10} KiB. "
+            "Store them in an attribute, and read them there"
+        )
+    source = definition.backfill_sources[name]
+    rows, end = transaction.get(source), None
+    if issubclass(rows.__class__, Table):
+        end = table_place_of(next(reversed(rows))) if rows else b""
+    return Sweep(SweepKind.BACKFILL, name, source, len(rows), end=end, then=then)
+
+
+def visitor_of(
+    definition: Definition, machine: Any, sweep: Sweep, call: Any
+) -> Callable[[Any, Any], None]:
+    """Return what a backfill does to a key and a row, unless this code has given its name another use."""
+    method = definition.commands[call.__class__].method
+    if definition.backfill_sources.get(sweep.name) != sweep.source:
+        raise CodecError(
+            f"{sweep.name} was started as a backfill over {sweep.source}, which it no longer is. "
+            "Restore that, or use `mosaik timer cancel`"
+        )
+    assert isinstance(method, BackfillMethod)
+    return method.visitor(machine, call)
+
+
+def complete_backfills(
+    definition: Definition, machine: Any, transaction: Transaction, read: Callable[[bytes], Any]
+) -> None:
+    """Run the backfills that a migration has started within it, because the next one relies on them."""
+    timers = transaction.timers
+    while timers is not None and (started := timers.first_staged_sweep()):
+        timer, sweep = started
+        visit = visitor_of(definition, machine, sweep, read(timer.command))
+        for key in list(transaction.get(sweep.source)):
+            if key in (rows := transaction.get(sweep.source)):
+                visit(key, rows[key])
+            if timers.sweep(timer.key) is not sweep:
+                break
+        else:
+            timers.stage(timer.key, None)
+            if sweep.then:
+                _run_sequel(definition, machine, transaction, read(sweep.then))
+
+
+def _run_sequel(definition: Definition, machine: Any, transaction: Transaction, call: Any) -> None:
+    """Run a command as its timer would, which discards a rejection."""
+    handler = definition.commands[call.__class__]
+    try:
+        with InnerCall(transaction, handler.method.name, ()):
+            handler.run(machine, call)
+    except Rejected as rejection:
+        if isinstance(rejection, DuplicateKey):
+            raise

@@ -1,0 +1,141 @@
+"""The sweeps that a new record starts and ends, and those for which it must wait."""
+
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from mosaik.encoding.records import NEVER
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.schedule import Timer, TimerChanges, find_timer
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.machines.machine.indexes.keeper import is_complete
+from mosaik.machines.machine.rows.store import DROP, Change, Rows
+from mosaik.machines.machine.sweeps.store import (
+    Sweep,
+    SweepKind,
+    count_sweeps,
+    find_sweep,
+    needs_slices,
+    own_key,
+    sweeps_in,
+)
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.names import NAME_FIELD
+from mosaik.schema.change import RowDoesNotFit
+from mosaik.schema.recorded import read_record, structure_of
+
+
+def index_sweeps(rows: Rows, indexes: Mapping[str, DeclaredIndex]) -> dict[str, Sweep]:
+    """Return a sweep for each of these indexes that has one already, or needs one."""
+    sweeps: dict[str, Sweep] = {}
+    for name, index in indexes.items():
+        source = index.definition.source
+        if running := find_sweep(rows, own_key(SweepKind.INDEX, name)):
+            sweeps[name] = running
+        elif not is_complete(index, rows) and needs_slices(rows, source):
+            total = rows.collections[source].count
+            sweeps[name] = Sweep(SweepKind.INDEX, name, source, total, definition=index.text)
+    return sweeps
+
+
+def deletion_sweep(rows: Rows, name: str) -> Sweep:
+    """Return the sweep that deletes the retired fields in an attribute. Later rows have none."""
+    collection = rows.collections[name]
+    return Sweep(SweepKind.DELETION, name, name, collection.count, end=collection.end(-1))
+
+
+def start_sweeps(rows: Rows, sweeps: Iterable[Sweep], now_ms: int) -> list[Change]:
+    """Return the changes that start those of mosaik's own sweeps which are not running."""
+    staged = TimerChanges(rows)
+    for sweep in sweeps:
+        key = own_key(sweep.kind, sweep.name)
+        if find_sweep(rows, key) == sweep:
+            continue
+        if find_timer(rows, key) is not None:
+            raise RowDoesNotFit(f"mosaik needs the key of the timer {key!r}. Cancel that timer")
+        call = msgspec.msgpack.encode({NAME_FIELD: f"@{sweep.kind}"})
+        staged.stage(key, Timer(now_ms + 1, key, call), sweep)
+    return staged.changes()
+
+
+def end_index_sweeps(rows: Rows, indexes: Mapping[str, DeclaredIndex]) -> list[Change]:
+    """Return the changes that end the build of each index that is complete, or is not among these."""
+    staged, drops = TimerChanges(rows), list[Change]()
+    for key, sweep in sweeps_in(rows):
+        if sweep.kind is not SweepKind.INDEX:
+            continue
+        index = indexes.get(sweep.name)
+        if index is None or index.text != sweep.definition:
+            drops.append((DROP, sweep.name))
+            staged.stage(key, None)
+        elif is_complete(index, rows):
+            staged.stage(key, None)
+    return drops + staged.changes()
+
+
+def awaited_sweep(
+    definition: Definition, rows: Rows, old: MachineRecord, new: MachineRecord
+) -> Sweep | None:
+    """Return a sweep that must end before one record replaces another, a stopped one if there is any.
+
+    A migration must not see half of a backfill, and a backfill may still need the values that a record
+    retires. Any record could declare a field again whose values are only half deleted.
+    """
+    if not count_sweeps(rows) or structure_of(old) == structure_of(new):
+        return None
+    kinds = {SweepKind.DELETION}
+    if new.version > old.version or _retired_part(definition, old, new):
+        kinds.add(SweepKind.BACKFILL)
+    awaited = (sweep for _, sweep in sweeps_in(rows) if sweep.kind in kinds)
+    return max(awaited, key=lambda sweep: bool(sweep.fault), default=None)
+
+
+def require_no_backfill_of_retired(
+    definition: Definition, rows: Rows, old: MachineRecord, new: MachineRecord
+) -> None:
+    """Refuse a record that deletes values, if its own migration has started a backfill."""
+    for _, sweep in sweeps_in(rows):
+        if sweep.kind is SweepKind.BACKFILL and (part := _retired_part(definition, old, new)):
+            raise RowDoesNotFit(
+                f"{part} is retired, so its values would be gone before the backfill {sweep.name} "
+                "could read them. Deploy this release without Retired, and add that in the next one"
+            )
+
+
+def _retired_part(definition: Definition, old: MachineRecord, new: MachineRecord) -> str:
+    """Name a field or an attribute whose values the new record deletes, or return ""."""
+    if structure_of(old) == structure_of(new):
+        return ""
+    schema, drops = definition.row_schema(old), definition.drops(new.version)
+    for each in schema.fields():
+        if each.is_in_force and each.field.retired <= drops:
+            return f"{each.cls.__name__}.{each.field.name}"
+    for name, attribute in schema.code.attributes.items():
+        has_values = name in schema.stored.attributes and attribute.index is None
+        if has_values and attribute.retired_by <= drops:
+            return definition.state.attributes[name].where
+    return ""
+
+
+def describe_lost_mark(definition: Definition, record: MachineRecord, stored: Iterable[str]) -> str:
+    """Name a field that is being deleted, and that this code does not retire. Otherwise return "".
+
+    `stored` is the result of `MachineCode.stored_names`.
+    """
+    recorded = read_record(record).schema
+    if recorded is None or not any(it.startswith(own_key(SweepKind.DELETION, "")) for it in stored):
+        return ""
+    schema = definition.row_schema(record)
+    marked = {
+        (schema.recorded_tags.get(each.tag, each.tag), each.field.stored_name)
+        for each in schema.fields()
+        if each.field.retired < NEVER
+    }
+    for tag in recorded.without_retired().classes:
+        for name, field in recorded.classes[tag].fields.items():
+            if field.retired and (tag, name) not in marked:
+                return (
+                    f"the values of {recorded.label(tag, name)} are still being deleted. Keep the "
+                    "field with Retired() until `mosaik status` no longer shows that"
+                )
+    return ""

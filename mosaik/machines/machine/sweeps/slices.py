@@ -1,0 +1,206 @@
+"""`Slice`: one step of a sweep, in the transaction of its timer."""
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from mosaik.errors import ConfigError, DuplicateKey
+from mosaik.machines.machine.declarations.schedule import (
+    Timer,
+    TimerChanges,
+    TimerFailures,
+    failures_of,
+    find_timer,
+    retry_changes,
+)
+from mosaik.machines.machine.evaluation.row_names import describe_row
+from mosaik.machines.machine.evaluation.stale_rows import layouts_in, names_any
+from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.machines.machine.evaluation.workspace import Workspace
+from mosaik.machines.machine.indexes.keeper import IndexScope, built_mark
+from mosaik.machines.machine.indexes.tracker import Tracker
+from mosaik.machines.machine.rows.collection import Cell, Collection, identity_of
+from mosaik.machines.machine.rows.store import COPY_KEYS, DEFINE, PUT, SORTED, Change, Rows
+from mosaik.machines.machine.sweeps.store import FIRST_LIMIT, KEYS_PREFIX, Sweep, SweepKind
+from mosaik.machines.machine.views.access import Access
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.state_machine.protocol.calls import preview
+
+#: A slice takes about this long, and the next one starts a period after it. The rest is left to others.
+SLICE_SECONDS: Final = 0.015
+PERIOD_MS: Final = 25
+_MAX_LIMIT: Final = 4096
+#: The limit for the copies of keys, unless there is only one.
+_MAX_KEY_BYTES: Final = 128 << 20
+
+
+@dataclass(slots=True)
+class Pace:
+    """The seconds of a slice, and the rows that all further slices may visit. Only tests limit those."""
+
+    seconds: float = SLICE_SECONDS
+    rows: float = inf
+
+
+class Slice:
+    """Visits the next rows of a sweep.
+
+    Attributes:
+        changes: Those that the transaction does not know of.
+    """
+
+    def __init__(self, timer: Timer, sweep: Sweep, workspace: Workspace, pace: Pace) -> None:
+        self.timer: Final = timer
+        self.sweep: Final = sweep
+        self.changes: Final[list[Change]] = []
+        self._workspace = workspace
+        self._pace = pace
+        self._started = time.perf_counter()
+        self._cursor: Any = sweep.cursor
+        self._end: Any = sweep.end
+        self._count = 0
+        self._is_last = False
+        #: The place in the source of the row that was visited last.
+        self._place: Any = None
+
+    def _take(self, rows: Iterator[tuple[Any, Cell, Cell]]) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Yield as many rows as this slice has time for, and move the cursor."""
+        limit, deadline = min(self.sweep.limit, self._pace.rows), inf
+        for row in rows:
+            if self._end is not None and row[0] > self._end:
+                break
+            if self._count == 1:  # The first row also pays for loading the attributes.
+                deadline = time.perf_counter() + self._pace.seconds
+            if self._count >= limit or time.perf_counter() > deadline:
+                return
+            self._cursor = self._place = row[0]
+            self._count += 1
+            yield row
+        self._is_last = True
+
+    # -- the kinds ----------------------------------------------------------------------------------
+
+    def build_index(self, transaction: Transaction) -> None:
+        index = self._workspace.indexes[self.sweep.name]
+        transaction.keep_indexes(IndexScope({}, 0))  # That opens the index as a plain table.
+        source = transaction.elements(self.sweep.source)
+        tracker = Tracker(index, transaction.elements(index.name), is_built=True)
+        tracker.add_rows(source, self._take(source.rows.after(self._cursor)))
+        tracker.insert_waiting()
+        if self._is_last:
+            self.changes.append(built_mark(index))
+
+    def delete_retired(self, transaction: Transaction) -> None:
+        rows = transaction.access.rows
+        collection = rows.collections.get(self.sweep.source)
+        # A container that was assigned since, even one of another kind, has no retired values.
+        if not (collection and collection.count and type(collection.end(0)) is type(self._end)):
+            self._is_last = True
+            return
+        transaction.keep_indexes(IndexScope({}, 0))  # No index has a retired field.
+        stale = [name for name, it in layouts_in(rows, self._workspace.classes) if it.skipped]
+        source = transaction.elements(self.sweep.source)
+        for place, key, cell in self._take(collection.after(self._cursor)):
+            if names_any(cell, stale):
+                source.put(place, key, source.value(place, cell))
+
+    def backfill(self, transaction: Transaction, visit: Callable[[Any, Any], None]) -> None:
+        name, rows = self.sweep.source, transaction.access.rows
+        if self._end is None:
+            self._copy_keys(transaction.elements(name), rows)
+            return
+        keys = rows.collections.get(KEYS_PREFIX + self.timer.key)
+        ahead = self._table_rows(transaction) if keys is None else keys.after(self._cursor)
+        for _, key, _ in self._take(ahead):
+            source = transaction.elements(name)  # The method may assign the attribute.
+            if keys is not None:
+                self._place = source.rows.find(identity_of(key))
+            if self._place is not None:
+                visit(source.key(source.row(self._place)[0]), source.get(self._place))
+            if transaction.timers is not None and transaction.timers.has_staged(self.timer.key):
+                return
+
+    def _table_rows(self, transaction: Transaction) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Search each row anew, because the method may add and remove some."""
+        while row := next(transaction.elements(self.sweep.source).rows.after(self._cursor), None):
+            yield row
+
+    def _copy_keys(self, source: Elements, rows: Rows) -> None:
+        """Do the first slice over a dict. A row may change its place there, but it keeps that in the copy."""
+        if not source.rows.count:
+            self._is_last = True
+            return
+        copies = (name for name in rows.collections if name.startswith(KEYS_PREFIX))
+        if sum(rows.size_of(name)[1] for name in copies) > _MAX_KEY_BYTES:
+            raise ConfigError(
+                f"the running backfills hold more than {_MAX_KEY_BYTES >> 20} MiB of the keys of "
+                "dicts. This one goes on when others have ended"
+            )
+        self._end = source.rows.end(-1)
+        self.changes.extend(_key_changes(KEYS_PREFIX + self.timer.key, source.origin, source.rows))
+
+    # -- the timer ----------------------------------------------------------------------------------
+
+    def after_success(self, rows: Rows, now_ms: int) -> list[Change]:
+        """Return the changes that move the cursor. The rows have the effects of this slice."""
+        self._pace.rows -= self._count
+        if find_timer(rows, self.timer.key) != self.timer:
+            return []  # The backfill has cancelled itself.
+        sweep, staged = self.sweep, TimerChanges(rows)
+        done = sweep.done + self._count
+        sweep = replace(sweep, done=done, total=max(done, sweep.total), fault="")
+        timer = self.timer._replace(due_ms=now_ms + PERIOD_MS)
+        if not self._is_last:
+            sweep = replace(sweep, cursor=self._cursor, end=self._end, limit=self._next_limit())
+            staged.stage(timer.key, timer, sweep)
+        elif sweep.then:
+            finished = replace(sweep, is_finished=True, then=b"")
+            staged.stage(timer.key, timer._replace(command=sweep.then), finished)
+        else:
+            staged.stage(timer.key, None)
+        return staged.changes()
+
+    def _next_limit(self) -> int:
+        """Saving may cost more than the visits, so go by the time of the whole slice."""
+        seconds = max(time.perf_counter() - self._started, 1e-6)
+        fitting = max(self._count, 1) * self._pace.seconds / seconds
+        return int(min(2 * self.sweep.limit, max(fitting, FIRST_LIMIT), _MAX_LIMIT))
+
+    @property
+    def can_shrink(self) -> bool:
+        """True if an error may be that of a later row than the first, or of their number."""
+        return self._count > 1
+
+    def after_error(self, rows: Rows, error: BaseException, now_ms: int) -> list[Change]:
+        """Return the changes that repeat this slice: at once with fewer rows, or later as a failure."""
+        timer, sweep = self.timer, replace(self.sweep, limit=max(self._count // 2, 1))
+        if self.can_shrink:
+            staged = TimerChanges(rows)
+            staged.stage(timer.key, timer._replace(due_ms=now_ms + PERIOD_MS), sweep)
+            return staged.changes()
+        failures = TimerFailures(type(error).__name__, failures_of(rows, timer).attempts + 1)
+        sweep = replace(sweep, fault=self._describe(rows, error))
+        return retry_changes(rows, timer, failures, now_ms, sweep)
+
+    def _describe(self, rows: Rows, error: BaseException) -> str:
+        if isinstance(error, DuplicateKey) and self.sweep.kind is SweepKind.INDEX:
+            keys = " and ".join(map(preview, error.keys))
+            return f"it is unique, but the rows {keys} have the same value"
+        name, raised = self.sweep.source, f"it raised {type(error).__name__:.100}"
+        if self._place is None or name not in rows.collections:
+            return raised
+        access = Access(rows, self._workspace.codec, lambda: None, is_query=False)
+        where = self._workspace.attributes[name].where
+        return f"{raised} at {describe_row(access, name, where, self._place)}"
+
+
+def _key_changes(name: str, origin: str | None, source: Collection) -> list[Change]:
+    if origin is not None:
+        return [(COPY_KEYS, name, origin)]
+    # The attribute has its default, which the rows do not hold.
+    puts = [(PUT, name, place, key, None) for place, key, _ in source.after(None)]
+    return [(DEFINE, name, SORTED, None), *puts]

@@ -1,0 +1,106 @@
+"""The rows that say how far each sweep has come. Each belongs to the timer with the same key."""
+
+from collections.abc import Iterator, Mapping
+from enum import StrEnum
+from typing import Any, Final
+
+import msgspec
+
+from mosaik.machines.machine.rows.store import DEFINE, DELETE, DROP, PUT, SORTED, Change, Rows
+
+SWEEPS: Final = "@sweeps"
+#: Starts the name of the collection that has the keys of a dict for a backfill.
+KEYS_PREFIX: Final = "@keys "
+#: The rows of a sweep's first slice.
+FIRST_LIMIT: Final = 32
+#: An attribute up to this size is handled in one step, together with the record that needs it.
+_SMALL_ROWS: Final = 500
+_SMALL_BYTES: Final = 256 << 10
+
+
+class SweepKind(StrEnum):
+    """What a sweep does to each row. The values are part of the log format."""
+
+    INDEX = "index"
+    DELETION = "deletion"
+    BACKFILL = "backfill"
+
+
+class Sweep(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The progress of one sweep over the attribute `source`.
+
+    Attributes:
+        name: The stored name of the index or the backfill. A deletion has that of its source.
+        total: The rows that it expects to visit, of which it has `done` some.
+        cursor: The place of the last row that it has visited, or None before the first.
+        end: The last place to visit, or None to go on until there is no further row.
+        limit: The most rows of its next slice.
+        definition: The text of an index's definition.
+        then: The encoded command that follows a backfill. Once that `is_finished`, its timer holds this.
+        fault: Why it is stopped. It quotes keys at most.
+    """
+
+    kind: SweepKind
+    name: str
+    source: str
+    total: int
+    done: int = 0
+    cursor: int | bytes | None = None
+    end: int | bytes | None = None
+    limit: int = FIRST_LIMIT
+    definition: str = ""
+    then: bytes = b""
+    is_finished: bool = False
+    fault: str = ""
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Sweep).decode
+
+
+def own_key(kind: SweepKind, name: str) -> str:
+    """Return the timer's key for a sweep that mosaik starts."""
+    return f"@{kind} {name}"
+
+
+def needs_slices(rows: Rows, name: str) -> bool:
+    """Return True if commands should not wait for a visit to all rows of an attribute."""
+    count, size = rows.size_of(name)
+    return name in rows.collections and (count > _SMALL_ROWS or size > _SMALL_BYTES)
+
+
+def count_sweeps(rows: Rows) -> int:
+    """Return the number of unfinished sweeps."""
+    return rows.collections[SWEEPS].count if SWEEPS in rows.collections else 0
+
+
+def find_sweep(rows: Rows, key: str) -> Sweep | None:
+    """Return the sweep of a timer, if it has one."""
+    sweeps = rows.collections.get(SWEEPS)
+    row: Any = None if sweeps is None else sweeps.get(key.encode())
+    return None if row is None else _decode(row[1])
+
+
+def sweeps_in(rows: Rows) -> Iterator[tuple[str, Sweep]]:
+    """Yield each sweep with its key."""
+    for places, _, cells in rows.collections[SWEEPS].scan() if SWEEPS in rows.collections else ():
+        yield from zip(map(bytes.decode, places), map(_decode, cells), strict=True)
+
+
+def sweep_changes(rows: Rows, staged: Mapping[str, Sweep | None]) -> list[Change]:
+    """Return the changes that store some sweeps by key. None removes one, if there is any."""
+    changes: list[Change] = []
+    count = count_sweeps(rows)
+    for key, sweep in staged.items():
+        exists = find_sweep(rows, key) is not None
+        count += (sweep is not None) - exists
+        if sweep is not None:
+            changes.append((PUT, SWEEPS, key.encode(), None, _encode(sweep)))
+        elif exists:
+            changes.append((DELETE, SWEEPS, key.encode()))
+        # A backfill gets its end together with its keys, so one without an end has started again.
+        if KEYS_PREFIX + key in rows.heads and (sweep is None or sweep.end is None):
+            changes.append((DROP, KEYS_PREFIX + key))
+    if changes and SWEEPS not in rows.heads:
+        return [(DEFINE, SWEEPS, SORTED, None), *changes]
+    return [*changes, (DROP, SWEEPS)] if changes and not count else changes

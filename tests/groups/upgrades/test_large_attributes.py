@@ -1,0 +1,257 @@
+"""Changes of the schema on attributes that are too large for commands to wait for."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from mosaik.errors import CodecError, ConfigError, DuplicateKey, VersionNotInForce
+from mosaik.machines.machine.declarations.state import DeclaredState
+from mosaik.machines.machine.evaluation.stale_rows import StaleHeaders
+from mosaik.machines.machine.replication.leader.readiness import Readiness
+from mosaik.machines.machine.rows.collection import Collection
+from mosaik.machines.machine.sweeps import planning
+from mosaik.machines.machine.views.elements import Elements
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades import test_additions as group
+from tests.groups.upgrades.releases import (
+    Edit,
+    attribute,
+    backfill,
+    field,
+    migration,
+    release,
+    version,
+)
+from tests.groups.upgrades.support import Node, Nodes, record_without_sweeping
+from tests.groups.upgrades.test_defaults import Harness, read, run
+from tests.planting import Change, edits, returns
+from tests.waiting import until
+
+ROWS = 600
+FILL = f"for it in range({ROWS}): self.orders[str(it)] = Order(cents=it, fax='secret')"
+FAX, WIDE_FAX = field("fax: str = ''"), field("fax: str | None = ''")
+RETIRED = field("fax: Annotated[str, Retired()] = ''")
+UNIQUE = attribute("by: Annotated[Table[int, str], IndexOf('orders', 'cents', unique=True)]")
+MODEL = "@dataclass\nclass Order", "import pydantic\nclass Order(pydantic.BaseModel, extra='allow')"
+ORDERED = ("import deque", "import OrderedDict"), ("Order] = {}", "Order] = OrderedDict()")
+
+
+def filled(*changes: Edit) -> Harness:
+    harness: Harness = MachineHarness(release(*changes))
+    run(harness, FILL)
+    return harness
+
+
+def secrets_in(harness: Harness) -> int:
+    return b"".join(harness.machine.snapshot()).count(b"secret")
+
+
+@pytest.mark.parametrize("kind", [ORDERED, (*ORDERED, MODEL)])
+def test_retired_values_are_hidden_at_once_and_deleted_in_slices(kind: tuple[Edit, ...]) -> None:
+    harness = filled(FAX, *kind)
+    record_without_sweeping(harness, release(RETIRED, *kind))
+    harness.run_backfills(rows=100)
+    assert secrets_in(harness) == ROWS - 100
+    assert read(harness, "{it.fax for it in self.orders.values()}") == "{''}"
+    run(harness, "self.orders['300'].cents = -1; self.orders.move_to_end('400', last=False)")
+    for without_mark in (), (FAX,):
+        with pytest.raises(ConfigError, match=r"Order\.fax are still being deleted"):
+            harness.restart(release(*without_mark, *kind))
+    harness.restart()
+    assert not secrets_in(harness)
+    harness.restart(release(*kind))
+    assert read(harness, "self.orders['300'].cents, self.orders['400'].cents") == "(-1, 400)"
+
+
+def test_retired_value_that_was_stored_as_an_extra_field_is_deleted() -> None:
+    harness = filled(MODEL)
+    for each in FAX, RETIRED:
+        harness.restart(release(each, MODEL))
+    assert not secrets_in(harness)
+
+
+def checked(harness: Any, new: Any) -> Any:
+    """Restart with narrower code, and return a check that has passed over the present rows."""
+    harness.restart(new, rollout=True)
+    runner = harness._runner
+    check = runner.row_check(runner.rows, harness._next_record(1))
+    deque(check.start(runner.rows), 0)
+    assert check.done == check.total == ROWS
+    return check
+
+
+def test_check_finds_a_wide_value_that_was_stored_behind_it() -> None:
+    harness: Any = filled(WIDE_FAX)
+    check = checked(harness, release(FAX))
+    run(harness, "self.orders['7'] = Order(7, None)")
+    with pytest.raises(ConfigError, match=r"orders\['7'\] holds None"):
+        check.finish(harness._runner.rows, int)
+
+
+def test_commands_wait_only_for_the_rows_that_changed_during_the_check() -> None:
+    harness: Any = filled(WIDE_FAX)
+    check, visits = checked(harness, release(FAX)), list[None]()
+    run(harness, "self.orders['7'].cents = self.orders['500'].cents = 1")
+    assert check.finish(harness._runner.rows, lambda: visits.append(None)) == ({"orders"}, [])
+    assert len(visits) == 2
+
+
+def test_check_counts_a_recorded_default_as_a_stored_value() -> None:
+    harness = filled(FAX)
+    harness.restart(release(FAX, field("note: str | None = None")))
+    with pytest.raises(ConfigError, match=r"orders\['0'\] holds None in Order\.note"):
+        harness.restart(release(FAX, field("note: str = 'new'")))
+
+
+def test_field_that_a_record_without_a_schema_has_stored_is_not_dropped() -> None:
+    harness: Harness = MachineHarness(release(FAX, version(2)), version=1)
+    run(harness, FILL)
+    harness.restart(release(version(2)))
+    with pytest.raises(ConfigError, match=r"orders\['0'\] holds a value"):
+        harness.upgrade()
+
+
+def test_index_stays_as_it_is_if_it_cannot_become_unique() -> None:
+    plain = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
+    harness = filled(FAX, plain)
+    run(harness, "self.orders['400'].cents = 3")
+    with pytest.raises(DuplicateKey):
+        harness.restart(release(FAX, UNIQUE))
+    harness.restart(release(FAX, plain), rollout=True)
+    assert read(harness, "len(self.by)") == str(ROWS)
+
+
+@pytest.mark.parametrize("removal", [(), (UNIQUE, ("'cents'", "'tax'"))])
+def test_unfinished_index_leaves_nothing_if_it_is_removed_or_changed(removal: Any) -> None:
+    fields = FAX, field("tax: int | None = None")
+    harness = filled(*fields)
+    record_without_sweeping(harness, release(*fields, UNIQUE))
+    harness.run_backfills(rows=100)
+    harness.restart(release(*fields, *removal))
+    assert "by" not in harness.machine._mosaik_runner.rows.heads
+
+
+@pytest.mark.parametrize("reading", ["pass", "assert self.by[599] == '599'"])
+def test_migration_maintains_an_unfinished_index_or_completes_it_to_read_it(reading: str) -> None:
+    harness = filled(FAX)
+    record_without_sweeping(harness, release(FAX, UNIQUE))
+    harness.run_backfills(rows=100)
+    step = migration(f"self.orders['1'].cents = -1; {reading}; self.orders['500'].cents = -2")
+    harness.restart(release(FAX, UNIQUE, version(2), step), rollout=True)
+    harness.upgrade()
+    assert harness.machine.by == {it.cents: key for key, it in harness.machine.orders.items()}
+
+
+async def filled_node(nodes: Nodes, *changes: Edit) -> Node:
+    (node,) = await nodes.form(release(*changes)())
+    for start in range(0, ROWS, 100):
+        await group.run(node, FILL.replace(str(ROWS), f"{start}, {start + 100}"))
+    return node
+
+
+async def test_duplicate_stops_only_the_index_until_a_command_removes_it(nodes: Nodes) -> None:
+    node = await filled_node(nodes, FAX)
+    await group.run(node, "self.orders['400'].cents = 3")
+    await node.restart(release(FAX, UNIQUE, attribute("new: int = 0"))())
+    with pytest.raises(VersionNotInForce, match="the rows '3' and '400' have the same value"):
+        await node.group.upgrade()
+    report = await node.group.inspect()
+    assert [(it.kind, it.name, it.done) for it in report.sweeps] == [("index", "by", 400)]
+    assert "schema_work_stopped" in [it.code for it in report.problems]
+    with pytest.raises(VersionNotInForce, match=r"being built \(400 of 600 rows"):
+        await group.read(node, "self.by")
+    with pytest.raises(ConfigError, match="mosaik's own"):
+        await node.group.cancel_timer("@index by")
+    await group.run(node, "self.cancel('@index by'); self.new = self.orders['400'].cents = 400")
+    await node.group.upgrade()
+    assert await group.read(node, "len(self.by)") == str(ROWS)
+    with pytest.raises(DuplicateKey):
+        await group.run(node, "self.orders['599'].cents = 3")
+
+
+async def test_commands_go_on_while_the_leader_checks_the_rows(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = await filled_node(nodes, WIDE_FAX)
+    with monkeypatch.context() as patch:
+        patch.setattr(Readiness, "_run_slice", Readiness._schedule)  # The check does not advance.
+        await node.restart(release(FAX, field("tax: int = 7"))(), auto_upgrade=False)
+        upgrade = asyncio.create_task(node.group.upgrade())
+        await until(lambda: node.group._running.host.activation.obstacle is not None)
+        await group.run(node, "self.orders['7'] = Order(7, fax=None)")
+        report = await node.group.inspect()
+        assert report.pending_reason == "the leader is checking the rows"
+        assert [(it.kind, it.total) for it in report.sweeps] == [("check", ROWS)]
+    for attempt in upgrade, node.group.upgrade():
+        with pytest.raises(VersionNotInForce, match=r"orders\['7'\] holds None"):
+            await attempt
+    await group.run(node, "del self.orders['7']")
+    await node.group.upgrade()
+    assert not (await node.group.inspect()).pending_changes
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_stopped_backfill_holds_up_a_version_until_an_operator_acts(
+    nodes: Nodes, is_cancelled: bool
+) -> None:
+    dividing = backfill("row.fax = str(1 / (row.cents - 50))")
+    node = await filled_node(nodes, FAX, dividing)
+    await group.run(node, "self.context.start(Shop.each(), key='k')")
+    await node.restart(release(FAX, dividing, version(2))())
+    with pytest.raises(VersionNotInForce, match=r"ZeroDivisionError at Shop\.orders\['50'\]"):
+        await node.group.upgrade()
+    assert "backfill_stopped" in [it.code for it in (await node.group.inspect()).problems]
+    assert await node.group.retry_timer("k")
+    assert not await node.group.retry_timer("other")
+    if is_cancelled:
+        assert await node.group.cancel_timer("k")
+    else:
+        await group.run(node, "del self.orders['50']")
+        await node.group.retry_timer("k")
+    await node.group.when().machine_version(2)
+    untouched = await group.read(node, "sum(it.fax == 'secret' for it in self.orders.values())")
+    assert untouched == str(ROWS - 50 if is_cancelled else 0)
+
+
+def _deletion() -> None:
+    test_retired_values_are_hidden_at_once_and_deleted_in_slices(ORDERED)
+
+
+BUGS: dict[str, tuple[Callable[[], None], Change]] = {
+    "retired values can be read": (
+        _deletion,
+        edits(DeclaredState.classes_for, "field.retired < NEVER", "False"),
+    ),
+    "moved row keeps its retired value": (
+        _deletion,
+        edits(Elements.move, "self.access.codec.skips_fields", "False"),
+    ),
+    "mark can go too early": (
+        _deletion,
+        edits(planning.describe_lost_mark, "not in marked", "in ()"),
+    ),
+    "extra field stays": (
+        test_retired_value_that_was_stored_as_an_extra_field_is_deleted,
+        returns(StaleHeaders.is_urgent, False),
+    ),
+    "default is not checked": (
+        test_check_counts_a_recorded_default_as_a_stored_value,
+        returns(StaleHeaders.is_urgent, False),
+    ),
+    "later writes are not checked": (
+        test_check_finds_a_wide_value_that_was_stored_behind_it,
+        returns(Collection.changed_since, iter(())),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario, bug = BUGS[name]
+    bug.plant(monkeypatch)
+    with pytest.raises((AssertionError, CodecError, pytest.fail.Exception)):
+        scenario()

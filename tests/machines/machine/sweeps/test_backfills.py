@@ -1,0 +1,289 @@
+"""A backfill visits each row that stays exactly once, and stops before one that raises."""
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+
+import pytest
+
+from mosaik.errors import CodecError, ConfigError, Rejected, VersionNotInForce
+from mosaik.machines.machine.declarations.backfills import BackfillMethod
+from mosaik.machines.machine.declarations.schedule import timers_and_sequels
+from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.rows.collection import Collection
+from mosaik.machines.machine.sweeps import planning, store
+from mosaik.machines.machine.sweeps.slices import Slice
+from mosaik.testing import MachineHarness
+from tests.groups.upgrades.releases import (
+    Edit,
+    attribute,
+    backfill,
+    field,
+    method,
+    migration,
+    release,
+    version,
+)
+from tests.groups.upgrades.test_defaults import Harness, read, run
+from tests.planting import Change, edits, skips
+
+COUNT = backfill("row.cents += 1")
+START = "self.context.start(Shop.each(), key='k', then=Shop.run('self.limit += 1'))"
+CENTS = "''.join(str(it.cents) for it in self.orders.values())"
+CONTAINERS: dict[str, Edit] = {
+    "dict": ("Order] = {}", "Order] = {}"),
+    "Table": ("dict[str, Order] = {}", "Table[str, Order]"),
+}
+
+
+def filled(*changes: Edit, rows: int = 5) -> Harness:
+    harness: Harness = MachineHarness(release(*changes))
+    run(harness, f"self.orders = {{f'{{it:03}}': Order(0) for it in range({rows})}}")
+    return harness
+
+
+def own_rows(harness: Harness) -> list[str]:
+    heads = harness.machine._mosaik_runner.rows.heads
+    return [name for name in heads if name.startswith((store.SWEEPS, store.KEYS_PREFIX))]
+
+
+@pytest.mark.parametrize("container", CONTAINERS)
+def test_row_that_stays_is_visited_once_whatever_commands_do(container: str) -> None:
+    spare = attribute("spare: dict[str, Order] = {}")
+    harness, random = filled(COUNT, spare, CONTAINERS[container], rows=60), Random(1)
+    staying = {*harness.machine.orders}
+    run(harness, START)
+    while harness.machine.limit == 10:
+        harness.run_backfills(rows=random.randint(1, 3))
+        key = random.choice(sorted(staying))
+        statement = random.choice(
+            [
+                f"self.orders[{key!r}] = self.orders.pop({key!r})",
+                f"self.orders[{key + 'x'!r}] = Order(0)",
+                f"del self.orders[{key!r}]",
+                "self.orders.popitem(); self.orders['new'] = Order(0)",
+                "self.orders = dict(reversed([*self.orders.items()]))",
+                "self.spare, self.orders = self.orders, __import__('copy').deepcopy(self.orders)",
+            ]
+        )
+        run(harness, statement)
+        staying &= {*harness.machine.orders}
+        if not random.randrange(8):
+            harness.restart()
+    orders = harness.machine.orders
+    assert len(staying) > 30
+    assert {orders[key].cents for key in staying} == {1}
+    assert max(each.cents for each in orders.values()) == 1
+    assert not own_rows(harness)
+
+
+@pytest.mark.parametrize("container", CONTAINERS)
+def test_backfill_ends_although_it_adds_and_removes_rows(container: str) -> None:
+    harness = filled(
+        backfill("self.orders['x' + key] = self.orders.pop(key)"), CONTAINERS[container]
+    )
+    run(harness, START)
+    harness.run_backfills()
+    assert [*harness.machine.orders] == [f"x00{it}" for it in range(5)]
+
+
+@pytest.mark.parametrize("default", ["{}", "{'a': Order(0), 'b': Order(0)}"])
+def test_backfill_visits_a_default_and_then_runs_its_command(default: str) -> None:
+    harness: Harness = MachineHarness(release(COUNT, ("Order] = {}", f"Order] = {default}")))
+    run(harness, START)
+    harness.advance(1)
+    assert read(harness, f"{CENTS}, self.limit") == repr(("1" * default.count("Order"), 11))
+
+
+@pytest.mark.parametrize("error", [KeyError, Rejected])
+def test_row_that_raises_stops_the_backfill_before_it(error: type[Exception]) -> None:
+    raising = backfill(f"row.cents += 1\n        if key == '003': raise {error.__name__}('no')")
+    harness = filled(raising, ("import IndexOf", "import Rejected, IndexOf"))
+    run(harness, START)
+    for _ in range(2):
+        with pytest.raises(error):
+            harness.run_backfills()
+        assert read(harness, f"{CENTS}, self.limit") == "('11100', 10)"
+    ((_, sweep),) = store.sweeps_in(harness.machine._mosaik_runner.rows)
+    assert sweep.fault == f"it raised {error.__name__} at Shop.orders['003']"
+    harness.restart(release(COUNT))
+    harness.run_backfills()
+    assert read(harness, f"{CENTS}, self.limit") == "('11111', 11)"
+
+
+def test_copy_of_the_keys_ignores_later_writes() -> None:
+    rows = Collection(is_indexed=True)
+    rows.put(0, "a", 1)
+    keys = rows.fork_keys()
+    rows.put(0, "b", 2)
+    assert [*keys.after(None)] == [(0, "a", None)]
+
+
+def test_slice_that_exceeds_an_entry_is_repeated_with_fewer_rows() -> None:
+    harness = filled(field("note: str = ''"), backfill("row.note = 'x' * (4 << 20)"))
+    run(harness, START)
+    harness.run_backfills()
+    assert harness.machine.limit == 11
+
+
+def test_key_in_use_is_refused_until_it_is_cancelled() -> None:
+    harness = filled(COUNT)
+    run(harness, START)
+    harness.run_backfills(rows=2)
+    for statement in START, "self.schedule(Shop.run(''), after=1, key='k')":
+        with pytest.raises(ConfigError, match="is in use"):
+            run(harness, statement)
+    run(harness, f"self.cancel('k'); self.orders['new'] = Order(0); {START}")
+    harness.run_backfills()
+    assert read(harness, f"{CENTS}, self.limit") == "('221111', 11)"
+
+
+def test_backfill_that_cancels_itself_ends_without_its_command() -> None:
+    harness = filled(backfill("row.cents += 1; key == '001' and self.cancel('k')"))
+    run(harness, START)
+    harness.run_backfills()
+    assert read(harness, f"{CENTS}, self.limit") == "('11000', 10)"
+    assert not own_rows(harness)
+
+
+def test_inner_command_that_raises_starts_no_backfill() -> None:
+    harness = filled(COUNT)
+    run(harness, f"try: self.run({START + '; 1 / 0'!r})\nexcept ZeroDivisionError: pass")
+    assert not own_rows(harness)
+
+
+def test_each_row_gets_its_own_arguments() -> None:
+    argument = "row: Order)", "row: Order, seen: list[int] = [])"
+    harness = filled(backfill("seen.append(1); row.cents = len(seen)"), argument)
+    run(harness, START)
+    harness.run_backfills()
+    assert read(harness, CENTS) == "'11111'"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "self.context.start(Shop.run(''), key='k')",
+        "self.context.start(Shop.each, key='k')",
+        "self.context.start(Shop.each(), key='k', then=Shop.each())",
+        "self.schedule(Shop.each(), after=1, key='k')",
+    ],
+)
+def test_backfill_and_command_cannot_stand_for_each_other(statement: str) -> None:
+    harness = filled(COUNT)
+    with pytest.raises(CodecError, match="@backfill"):
+        run(harness, statement)
+    with pytest.raises(CodecError, match=r"context\.start"):
+        harness.execute(type(harness.machine).each())
+
+
+def test_returned_row_is_refused() -> None:
+    harness = filled(backfill("return Order(1)"))
+    run(harness, START)
+    with pytest.raises(CodecError, match=r"assign self\.orders\[key\]"):
+        harness.run_backfills()
+
+
+@pytest.mark.parametrize(
+    ("edit", "message"),
+    [
+        (("over='orders'", "over='limit'"), "There are: orders"),
+        (("(over='orders')", ""), "over="),
+        (("key: str, ", ""), "a key and a row"),
+    ],
+)
+def test_invalid_declaration_is_refused(edit: Edit, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        release(COUNT, edit)
+
+
+def test_new_backfill_waits_for_all_members() -> None:
+    harness = filled()
+    harness.restart(release(COUNT), rollout=True)
+    with pytest.raises(VersionNotInForce):
+        run(harness, START)
+
+
+def test_code_must_keep_a_running_backfill_and_its_command() -> None:
+    harness = filled(COUNT, method("done"))
+    run(harness, "self.context.start(Shop.each(), key='k', then=Shop.done())")
+    for kept in COUNT, method("done"):
+        with pytest.raises(ConfigError, match="the timer 'k'"):
+            harness.restart(release(kept))
+
+
+@pytest.mark.parametrize("versions", [(2, 3), (3,)])
+def test_migration_sees_the_whole_backfill_of_the_one_before(versions: tuple[int, ...]) -> None:
+    harness = filled()
+    steps = migration(
+        f"{START} if version == 2 else setattr(self, 'seen', {CENTS} + str(self.limit))"
+    )
+    for each in versions:
+        harness.restart(release(COUNT, steps, attribute("seen: str = ''"), version(each)))
+        harness.upgrade()
+    assert harness.machine.seen == "1111111"
+
+
+FAX, RETIRED_FAX = field("fax: int = 0"), field("fax: Annotated[int, Retired()] = 0")
+COPY_FAX = backfill("row.cents = row.fax")
+
+
+def test_retirement_waits_for_a_backfill_that_may_read_the_field() -> None:
+    harness = filled(FAX, COPY_FAX)
+    run(harness, f"self.orders['004'].fax = 7; {START}")
+    harness.restart(release(RETIRED_FAX, COPY_FAX))
+    assert read(harness, CENTS) == "'00007'"
+
+
+def test_migration_cannot_start_a_backfill_and_retire_a_field() -> None:
+    harness = filled(FAX)
+    harness.restart(release(RETIRED_FAX, COPY_FAX, migration(START), version(2)))
+    with pytest.raises(ConfigError, match=r"Order\.fax is retired.* before the backfill each"):
+        harness.upgrade()
+
+
+_once = test_row_that_stays_is_visited_once_whatever_commands_do
+_in_order = test_migration_sees_the_whole_backfill_of_the_one_before
+BUGS: dict[str, tuple[Callable[[], None], Change]] = {
+    "dict goes by place": (
+        partial(_once, "dict"),
+        edits(Slice.backfill, "rows.collections.get(KEYS_PREFIX + self.timer.key)", "None"),
+    ),
+    "copy of the keys follows later writes": (
+        test_copy_of_the_keys_ignores_later_writes,
+        edits(Collection.fork_keys, "self._owner = object()", "pass"),
+    ),
+    "cursor passes a row that raised": (
+        partial(test_row_that_raises_stops_the_backfill_before_it, KeyError),
+        edits(Slice.after_error, "self.sweep, limit", "self.sweep, cursor=self._cursor, limit"),
+    ),
+    "rows share arguments": (
+        test_each_row_gets_its_own_arguments,
+        edits(BackfillMethod.visitor, "map(copy_value, positional)", "positional"),
+    ),
+    "last command can be removed": (
+        test_code_must_keep_a_running_backfill_and_its_command,
+        edits(timers_and_sequels, "if sweep.then", "if False"),
+    ),
+    "migration overtakes a backfill": (
+        partial(_in_order, (2, 3)),
+        edits(planning.awaited_sweep, "new.version > old.version", "False"),
+    ),
+    "skipped release leaves its backfill": (
+        partial(_in_order, (3,)),
+        edits(Runner.prepare, "in_force < version", "False"),
+    ),
+    "backfill reads a deleted field": (
+        test_migration_cannot_start_a_backfill_and_retire_a_field,
+        skips(planning.require_no_backfill_of_retired),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_scenario_detects_its_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario, bug = BUGS[name]
+    bug.plant(monkeypatch)
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        scenario()
