@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 from functools import lru_cache, partial
 from itertools import chain, cycle, starmap
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import UNSET, inspect
 
@@ -55,29 +55,33 @@ def describe_schema(of: Any, version: int) -> dict[str, str]:
     The result has the shape of each part by its path, sorted. A path consists of tags and field names, such
     as ``reserve.seats[item].row``. A type that cannot be encoded raises `CodecError`.
     """
-    return dict(_schemas(of)(version))
+    return dict(_schemas(of)(version).shapes)
 
 
 def describe_shape(of: Any) -> str:
     """Return the whole schema of a type as text, for a signature that has no versions."""
-    return json.dumps(_schemas(of)(sys.maxsize))
+    return json.dumps(_schemas(of)(sys.maxsize).shapes)
 
 
 def described_fields(of: Any, version: int) -> dict[str, tuple[Any, str]]:
     """Return the class and the name of each field in `describe_schema`, by its path."""
-    describer = _Describer(_Marks(of), version)
-    list(describer.describe(type_info(of), ""))
-    return describer.fields
+    return dict(_schemas(of)(version).fields)
+
+
+class _Description(NamedTuple):
+    shapes: list[tuple[str, str]]
+    fields: dict[str, tuple[Any, str]]
 
 
 @cached_by_type
-def _schemas(of: Any) -> Callable[[int], list[tuple[str, str]]]:
+def _schemas(of: Any) -> Callable[[int], _Description]:
     Codec[Any](of)
     root, marks = type_info(of), _Marks(of)
 
     @lru_cache
-    def describe(version: int) -> list[tuple[str, str]]:
-        return sorted(_Describer(marks, version).describe(root, ""))
+    def describe(version: int) -> _Description:
+        describer = _Describer(marks, version)
+        return _Description(sorted(describer.describe(root, "")), describer.fields)
 
     return describe
 

@@ -75,6 +75,8 @@ class RowsCode(MachineCode):
         # The leader asks at each poll.
         self._amended = lru_cache(maxsize=1)(partial(recording.amended, self._definition))
         self._record_after = lru_cache(maxsize=2)(self._tagged_like)
+        # A node that starts, and a leader in a rollout, compare the same few records again and again.
+        self._compared = lru_cache(maxsize=4)(self._compare)
         super().__init__(machine)
 
     def record(self, version: int) -> MachineRecord:
@@ -136,7 +138,7 @@ class RowsCode(MachineCode):
         if record.version > self.version:
             return super().compare(record)
         try:
-            return self._compare(record)
+            return list(self._compared(record))
         except _MALFORMED as error:  # A peer's declaration may hold anything.
             text = f"the schema cannot be read ({type(error).__name__}: {error!s:.200})"
             return [needs_mark(text, "Check the node that wrote it")]
