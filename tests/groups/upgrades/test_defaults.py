@@ -256,3 +256,22 @@ def test_code_whose_pending_default_is_not_of_its_type_can_restart() -> None:
         harness.restart(release(field("it: str = None")), rollout=True)
         run(harness, "self.orders['a'] = Order(1)")
     assert read(harness, "self.orders['a'].it") == "None"
+
+
+def test_used_default_that_is_not_of_its_type_is_kept_when_edited() -> None:
+    harness: Harness = MachineHarness(release())
+    harness.restart(release(field("it: str = 5")), rollout=True)
+    run(harness, "self.orders['a'] = Order(1)")
+    for rollout in True, False:
+        harness.restart(release(field("it: str = 6")), rollout=rollout)
+        assert read(harness, "self.orders['a'].it") == "5"
+
+
+def test_other_container_replaces_a_used_default_only_with_the_same_items() -> None:
+    harness: Harness = MachineHarness(release())
+    harness.restart(release(attribute("it: deque[int] = deque([1], 2)")), rollout=True)
+    run(harness, "self.it[0] = 1")
+    with pytest.raises(ConfigError, match=r"Shop\.it does not allow the default"):
+        harness.restart(release(attribute("it: deque[int] = deque([7], 3)")))
+    harness.restart(release(attribute("it: deque[int] = deque([1], 3)")))
+    assert read(harness, "[*self.it], self.it.maxlen") == "([1], 3)"

@@ -5,11 +5,12 @@ default in the code, an edit would change the state. So the log records it, and 
 only to new groups and to the values that commands create.
 """
 
-from collections.abc import Mapping, Set
+from collections.abc import Container, Mapping, Set
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from mosaik.encoding.records import RecordField
+from mosaik.schema.change import SchemaChange
 
 
 class Defaults(NamedTuple):
@@ -18,11 +19,18 @@ class Defaults(NamedTuple):
     Attributes:
         fields: By class and name.
         unfit: The keys of those that this code's type does not allow. One has a value if that can be read.
+        contradicted: For each pending default that this code's type does not allow, by its key: its mark,
+            and the refusal that applies once that is set. See `pending_defaults`.
     """
 
     attributes: Mapping[str, Any] = MappingProxyType({})
     fields: Mapping[tuple[Any, str], Any] = MappingProxyType({})
     unfit: Set[object] = frozenset()
+    contradicted: Mapping[object, tuple[str, SchemaChange]] = MappingProxyType({})
+
+    def refusals(self, marks: Container[str]) -> dict[object, SchemaChange]:
+        """Return the refusal of each contradicted default that has one of these marks."""
+        return {key: refusal for key, (mark, refusal) in self.contradicted.items() if mark in marks}
 
     def without_unfit(self) -> "Defaults":
         """Return the defaults for commands and queries. Only a migration may see a wider value."""

@@ -8,14 +8,20 @@ such a command should leave nothing behind.
 
 So the effects of the first such command also define a row, the *mark* of that default. A mark may be set
 without need, which only keeps a default. It names no class, because the class may be renamed meanwhile.
+
+Code whose type does not allow a marked default is refused at its start. If it is running already, it must not
+stop, because a majority may have it. It then leaves the default in the record, fails the calls that use an
+attribute that may depend on it, and puts no schema in force.
 """
 
 from collections.abc import Iterable
 from typing import Final
 
 from mosaik.encoding.records import NEVER
+from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.schema.change import RowDoesNotFit, describe_refusals
 from mosaik.schema.model import ANY, Class, ClassKind, tag_of
 
 _PREFIX: Final = "@default "
@@ -53,6 +59,12 @@ def marks_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
         if name not in schema.stored.attributes and not attribute.retired:
             marks[name].add(attribute_mark(name))
     return {name: each for name, each in marks.items() if each}
+
+
+def require_uncontradicted(defaults: Defaults, rows: Rows) -> None:
+    """Raise `RowDoesNotFit` if the rows may depend on a default that this code does not allow."""
+    if refusal := describe_refusals([*defaults.refusals(rows.heads).values()]):
+        raise RowDoesNotFit(refusal)
 
 
 def set_marks(rows: Rows, marks: Iterable[str]) -> list[Change]:

@@ -1,19 +1,22 @@
 """Converts between `Defaults` and the `EncodedDefaults` of a record.
 
 The default of something that is not in force may stem from a release that was rolled back. If this code gives
-that name another type or container, it means another thing, and the default does not count.
+that name another type or container, it means another thing, and the default does not count. It is
+*contradicted*, which matters once a command has used it. But if this code's own default has the same flaw, as
+in ``note: str = None``, this code may be what has recorded it, and it counts.
 """
 
 from contextlib import suppress
 from itertools import chain
 from typing import Any
 
-from mosaik.encoding.records import UNVERSIONED, RecordField, retired_of
+from mosaik.encoding.records import NEVER, UNVERSIONED, RecordField, retired_of
 from mosaik.errors import CodecError
 from mosaik.machines.machine.checks.difference import Difference
-from mosaik.machines.machine.declarations.defaults import Defaults
+from mosaik.machines.machine.checks.misfits import Misfit
+from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.describe import options_of
-from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.declarations.row_schema import RowSchema, StoredField
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.effects import (
     CommandEffects,
@@ -21,10 +24,12 @@ from mosaik.machines.machine.evaluation.effects import (
     decode_effects,
     encode_effects,
 )
+from mosaik.machines.machine.evaluation.pending_defaults import attribute_mark, field_mark
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE, Transaction
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.views.access import Access
+from mosaik.schema.change import SchemaChange, needs_mark
 from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.copying import copy_value
 from mosaik.state_machine.values.stream import Reader, Writer, pack, unpack
@@ -69,7 +74,8 @@ class _DefaultsReader:
         self._attributes: dict[str, Any] = {}
         self._fields: dict[tuple[Any, str], Any] = {}
         self._unfit: set[object] = set()
-        self._defaults = Defaults(self._attributes, self._fields, self._unfit)
+        self._contradicted: dict[object, tuple[str, SchemaChange]] = {}
+        self._defaults = Defaults(self._attributes, self._fields, self._unfit, self._contradicted)
         self._classes = state.classes_for(schema)
         self._classes.default_of = self._default_of
 
@@ -77,7 +83,7 @@ class _DefaultsReader:
         for key in list(self._unread):
             self._read_field(key)
         workspace = Workspace(self._state, self._schema, self._defaults)
-        for name in self._schema.defaults.attributes.keys() & self._state.attributes.keys():
+        for name in sorted(self._schema.defaults.attributes.keys() & self._state.attributes.keys()):
             self._read_attribute(workspace, name)
         return self._defaults
 
@@ -97,30 +103,67 @@ class _DefaultsReader:
         if not (encoded := self._schema.defaults.fields.get(each.tag, {}).get(name)):
             return
         misfit = self._checks[each.is_in_force].find_in_default(each.tag, name, encoded)
+        if misfit and not each.is_in_force and each.field.retired == NEVER:
+            if misfit == self._own_field_misfit(each):
+                misfit = None
+            else:
+                label = self._schema.code.label(each.tag, name)
+                self._contradicted[key] = field_mark(name), _contradiction(label, name)
         if each.is_in_force or not (misfit or self._is_gone(each.field.retired)):
             with suppress(CodecError):
                 self._fields[key] = Reader(self._classes).read(iter(unpack(encoded)))
         if each.is_in_force and (misfit or key not in self._fields):
             self._unfit.add(key)
 
+    def _own_field_misfit(self, each: StoredField) -> Misfit | None:
+        try:
+            own = encode_value(
+                self._state.classes_for(None), copy_value(each.field.fixed_default())
+            )
+        except UNSAVABLE:
+            return None
+        return self._checks[False].find_in_default(each.tag, each.field.stored_name, own)
+
     def _read_attribute(self, workspace: Workspace, name: str) -> None:
         rows = decode_attribute(self._schema.defaults.attributes[name])
         is_in_force = name in self._schema.stored.attributes
         misfit = self._checks[is_in_force].find_in_rows(name, rows, lambda: None)
-        is_gone = self._is_gone(retired_of(self._state.attributes[name].of))
+        attribute = self._state.attributes[name]
+        is_gone = self._is_gone(retired_of(attribute.of))
+        is_pending = not is_in_force and retired_of(attribute.of) == NEVER
+        if misfit and is_pending and misfit[0] == self._own_attribute_misfit(name):
+            misfit = None
+        differs = bool(misfit)
         if is_in_force or not (misfit or is_gone):
             with suppress(CodecError):
                 default = copy_value(_open(workspace, rows).get(name))
                 if is_in_force or not self._has_other_options(name, default):
                     self._attributes[name] = default
+                else:
+                    differs = default != attribute.default
+        if is_pending and differs:
+            self._contradicted[name] = attribute_mark(name), _contradiction(attribute.where, name)
         if is_in_force and (misfit or name not in self._attributes):
             self._unfit.add(name)
+
+    def _own_attribute_misfit(self, name: str) -> Misfit | None:
+        if not (own := encode_attribute(Workspace(self._state, self._schema, OF_CODE), name)):
+            return None
+        found = self._checks[False].find_in_rows(name, decode_attribute(own), lambda: None)
+        return found[0] if found else None
 
     def _has_other_options(self, name: str, default: Any) -> bool:
         """The schema would get this code's options, and nothing would ever convert the container."""
         declared = self._schema.code.attributes[name].options
         found = options_of(self._state, default)
         return bool(declared and found and declared != found)
+
+
+def _contradiction(label: str, name: str) -> SchemaChange:
+    return needs_mark(
+        f"the type of {label} does not allow the default with which another release has run commands",
+        f'Keep that type in a union. Or give up those values, with the mark StoredAs("{name}_2")',
+    )
 
 
 def _open(workspace: Workspace, rows: Rows) -> Transaction:

@@ -75,6 +75,7 @@ from mosaik.machines.machine.evaluation.parts import split_effects
 from mosaik.machines.machine.evaluation.pending_defaults import (
     ARGUMENTS_MARK,
     clear_marks,
+    require_uncontradicted,
     set_marks,
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
@@ -603,6 +604,8 @@ class Runner:
             schema = old if is_foreign else own
             return Workspace(state, schema, self._defaults, drops, checks_writes=True)
 
+        if structure_of(record) != structure_of(self.record):
+            require_uncontradicted(self._defaults, draft.rows)
         add(self._prepare_tasks(draft, record, context.time_ms))
         # `migrate` may still read an index that its version retires.
         add(drop_obsolete(final.indexes, draft.rows))

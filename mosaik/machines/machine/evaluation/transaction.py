@@ -55,6 +55,7 @@ from mosaik.machines.machine.views.access import UNSAVED, Access, changed_by_que
 from mosaik.machines.machine.views.checked import CheckedElements
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.machines.machine.views.view import ContainerView, elements_of, view_of
+from mosaik.schema.change import describe_refusals
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.values.classes import remember
 from mosaik.state_machine.values.stream import pack
@@ -142,6 +143,8 @@ class Transaction:
             raise changed_by_query(f"assigned {attribute.where}")
         if attribute.index is not None:
             raise write_refusal(attribute.where)
+        if name in self._workspace.contradicted:
+            self._require_no_used_default(name)
         if (savepoint := self.access.savepoint) is not None:
             savepoint.steps.append(self._reversal_of_set(name))
         if name in self._loaded and value is not self._values[name]:
@@ -180,7 +183,16 @@ class Transaction:
                     "it last, or modify the attribute"
                 )
 
+    def _require_no_used_default(self, name: str) -> None:
+        """This code would take what the rows leave out for its own default, and leave that out too."""
+        for mark, refusal in self._workspace.contradicted[name].items():
+            if mark in self.access.rows.heads:
+                self.access.failure = CodecError(describe_refusals([refusal]))
+                raise self.access.failure
+
     def _load(self, name: str, attribute: Attribute) -> Any:
+        if name in self._workspace.contradicted:
+            self._require_no_used_default(name)
         access, where = self.access, attribute.where
         if (head := access.rows.heads.get(name)) is None:
             return self._split(attribute, self._workspace.initial(name))

@@ -31,6 +31,7 @@ from mosaik.machines.machine.views.mappings import (
 )
 from mosaik.machines.machine.views.sets import SetView
 from mosaik.machines.machine.views.view import ContainerView
+from mosaik.schema.change import SchemaChange
 from mosaik.state_machine.values.sets import StableSet
 from mosaik.state_machine.values.table import Table
 
@@ -59,6 +60,7 @@ class Workspace:
         kept: The attributes that keep their rows even if they have their default.
         read_guard: Set with `checks_reads`, if the code differs from the schema. So is `write_guard`.
         marks: The result of `marks_by_attribute`.
+        contradicted: Set with `checks_reads`: the refusals of `Defaults.contradicted`, by attribute and mark.
     """
 
     def __init__(
@@ -85,6 +87,9 @@ class Workspace:
         self.read_guard: Final = guard if checks_reads else None
         self.write_guard: Final = guard if checks_writes else None
         self.marks: Final = marks_by_attribute(schema) if schema and self.write_guard else {}
+        self.contradicted: Final = (
+            _contradicted(schema, defaults) if schema and checks_reads else {}
+        )
         self.kept = {name for name, each in self.attributes.items() if is_large(each.default)}
         if schema is not None:
             self.kept |= state.attributes.keys() - defaults.attributes.keys()
@@ -135,6 +140,15 @@ class Workspace:
                     "[value]" if change[0] == PUT else "",
                     len(cell) >> 10,
                 )
+
+
+def _contradicted(schema: RowSchema, defaults: Defaults) -> dict[str, dict[str, SchemaChange]]:
+    if not (refusals := dict(defaults.contradicted.values())):
+        return {}
+    return {
+        name: {mark: refusal for mark, refusal in refusals.items() if mark in marks}
+        for name, marks in marks_by_attribute(schema).items()
+    }
 
 
 def _unshared_factories(state: DeclaredState, schema: RowSchema) -> dict[str, tuple[Any, Any]]:

@@ -186,7 +186,7 @@ class RowsCode(MachineCode):
         for name, attribute in schema.stored.attributes.items():
             if name not in state.attributes and attribute.index is None and name in stored:
                 raise GroupMismatch(describe_undeclared(name, f"{self._name}."))
-        if refusal := describe_refusals([*contradicted_defaults(state, schema, stored)]):
+        if refusal := describe_refusals(contradicted_defaults(state, schema, stored)):
             raise GroupMismatch(refusal)
         require_large_defaults(state, record, self._runner.rows)
         declared = {each.method.name for each in self._definition.commands.values()}

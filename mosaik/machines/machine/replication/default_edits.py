@@ -4,22 +4,16 @@ import reprlib
 from collections.abc import Callable, Container, Iterator
 from typing import Any
 
-from mosaik.encoding.records import NEVER, RecordField, fields_of
+from mosaik.encoding.records import RecordField, fields_of
 from mosaik.errors import GroupMismatch
-from mosaik.machines.machine.checks.difference import Difference
-from mosaik.machines.machine.declarations.defaults import OF_CODE
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
-from mosaik.machines.machine.evaluation.pending_defaults import attribute_mark, field_mark
 from mosaik.machines.machine.evaluation.recorded_defaults import (
-    decode_attribute,
-    encode_attribute,
     encode_value,
     read_defaults,
 )
 from mosaik.machines.machine.evaluation.transaction import UNSAVABLE
 from mosaik.machines.machine.evaluation.transition import replaced_defaults
-from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema import flat
@@ -57,42 +51,9 @@ def edited_defaults(state: DeclaredState, schema: RowSchema) -> Iterator[SchemaC
 
 def contradicted_defaults(
     state: DeclaredState, schema: RowSchema, stored: Container[str]
-) -> Iterator[SchemaChange]:
-    """Refuse each type that does not allow a pending default whose mark is `stored`.
-
-    Code whose own default does not fit either, as in ``note: str = None``, may be what has recorded it.
-    """
-    check = Difference(None, schema.code, schema.history.former_tags)
-
-    def has_misfit(name: str, encoded: bytes) -> bool:
-        return bool(encoded and check.find_in_rows(name, decode_attribute(encoded), lambda: None))
-
-    for name in sorted(
-        schema.code.without_retired().attributes.keys() - schema.stored.attributes.keys()
-    ):
-        is_used = attribute_mark(name) in stored
-        if is_used and has_misfit(name, schema.defaults.attributes.get(name, b"")):
-            own = encode_attribute(Workspace(state, schema, OF_CODE), name)
-            if not has_misfit(name, own):
-                yield _contradiction(state.attributes[name].where, name)
-    for each in schema.fields():
-        tag, name = each.tag, each.field.stored_name
-        recorded = schema.defaults.fields.get(tag, {}).get(name)
-        is_used = (
-            not each.is_in_force and each.field.retired == NEVER and field_mark(name) in stored
-        )
-        if is_used and recorded and check.find_in_default(tag, name, recorded):
-            classes = state.classes_for(None)
-            own = _encode(classes, each.field.fixed_default()) if _is_fixed(each.field) else b""
-            if not (own and check.find_in_default(tag, name, own)):
-                yield _contradiction(schema.code.label(tag, name), name)
-
-
-def _contradiction(label: str, name: str) -> SchemaChange:
-    return needs_mark(
-        f"the type of {label} does not allow the default with which an earlier release has run commands",
-        f'Keep that type in a union. Or give up those values, with the mark StoredAs("{name}_2")',
-    )
+) -> list[SchemaChange]:
+    """Refuse each type that does not allow a pending default whose mark is `stored`."""
+    return [*read_defaults(state, schema).refusals(stored).values()]
 
 
 def edited_fingerprints(

@@ -102,8 +102,9 @@ def amended(definition: Definition, record: MachineRecord, marks: Container[str]
     defaults = read_defaults(definition.state, schema)
     names = schema.code.without_retired().attributes.keys() - schema.stored.attributes.keys()
     fields = [it for it in schema.fields() if not it.is_in_force and it.field.retired == NEVER]
-    fields = [each for each in fields if each.key not in defaults.fields]
-    encoded = _encoded(definition, schema, defaults, names - defaults.attributes.keys(), fields)
+    kept = {*defaults.attributes, *defaults.fields, *defaults.refusals(marks)}
+    fields = [each for each in fields if each.key not in kept]
+    encoded = _encoded(definition, schema, defaults, names.difference(kept), fields)
     commands = definition.commands_under(record)
     own = commands.schema(record.version)
     pairs = Pairs(tree_of(recorded_calls(record)), tree_of(own))
