@@ -429,7 +429,13 @@ class VersionNotInForce(GroupError):
     `Group.upgrade` raises it while some members are not known to run the newer version, if
     `Machine.migrate` raises, and in safe mode. A client also gets it for a kind of request that the
     member's release of mosaik does not know.
+
+    Attributes:
+        is_retired: The call is known to use a retired command, argument or field, so no retry can help.
+            The query of a `Client` does not report it.
     """
+
+    is_retired: bool = False
 
 
 class ApplyError(GroupError):

@@ -82,9 +82,12 @@ def http_error(error: Exception) -> HttpError:
 
     Your subclass of `Rejected` can choose its status with an attribute, such as `http_status = 404`.
     A `CodecError` whose cause is a `RemoteTraceback` is a bug of a query or its result, and gives 500.
+    A `VersionNotInForce` with `is_retired` gives 422, because no retry can help.
     """
     if isinstance(error, errors.CodecError) and isinstance(error.__cause__, errors.RemoteTraceback):
         return _INTERNAL
+    if isinstance(error, errors.VersionNotInForce) and error.is_retired:
+        return HttpError(422, True, "the request uses something that is no longer supported")
     answer = next((_ANSWERS[cls] for cls in type(error).__mro__ if cls in _ANSWERS), None)
     if isinstance(error, errors.Rejected) and (answer is None or hasattr(error, "http_status")):
         return HttpError(getattr(error, "http_status", 409), True, str(error))

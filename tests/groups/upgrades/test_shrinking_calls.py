@@ -16,6 +16,7 @@ from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.schema.calls import editor
 from mosaik.schema.calls.adapter import Adapter
 from mosaik.testing import MachineHarness
+from mosaik.web import http_error
 from tests.groups.upgrades.test_calls import UNTIL_TIMER, assert_refused, rollout
 from tests.planting import Change, edits, returns, skips
 from tests.schema.calls.support import release
@@ -89,8 +90,11 @@ def test_retired_parts_work_during_the_rollout_and_are_refused_after_it() -> Non
     harness.restart(MARKED.Shop)
     with pytest.raises(VersionNotInForce, match=r"retired field Shop.put\(request.pager\)"):
         harness.execute(MARKED.put("x", pager="1"))
-    with pytest.raises(VersionNotInForce, match=r"retired argument Shop.everything\(loud\)"):
+    with pytest.raises(
+        VersionNotInForce, match=r"retired argument Shop.everything\(loud\)"
+    ) as raised:
         harness.query(MARKED.Shop.everything(True))
+    assert http_error(raised.value).status == 422
     harness.execute(MARKED.put("c", pager=""))
     assert harness.query(MARKED.Shop.everything()) == ["a", "b", "c"]
 
@@ -265,9 +269,8 @@ def test_old_client_timer_and_key_outlast_the_deleted_line() -> None:
                 (OLD, client), (DELETED, first), (MARKED, second), (DELETED, group.client(DELETED))
             )
         group.deploy(DELETED, second, third)
-        assert_refused(
-            group.execute(client, OLD.put("x", pager="1"), key=str(len(keys)))[0], "pager"
-        )
+        (refused,) = group.execute(client, OLD.put("x", pager="1"), key=str(len(keys)))
+        assert_refused(refused, "pager")
         use_every_key((OLD, client), (DELETED, first), (DELETED, group.client(DELETED)))
         assert group.execute(client, OLD.put("paged", pager="1"), key="paged") == ["paged"]
         (other,) = group.execute(client, OLD.put("0", pager="1"), key="0")
@@ -378,6 +381,14 @@ def test_status_names_the_timer_that_holds_up_a_removal() -> None:
         assert_refused(group.execute(cluster.leader, MARKED.put("x", pager="1"))[0], "pager")
 
 
+@pytest.mark.slow
+def test_value_for_a_retired_part_gets_an_http_status_that_asks_for_no_retry() -> None:
+    with rollout(MARKED) as group:
+        for caller in (*group.nodes, group.client(MARKED)):
+            (refused,) = group.execute(caller, MARKED.put("x", pager="1"))
+            assert http_error(refused).status == 422
+
+
 def test_retired_command_leaves_its_key_unused() -> None:
     code = release(
         SOURCE, ("[send]", "[send], version=2"), ("\n    def hold", "(retired=2)\n    def hold")
@@ -386,6 +397,7 @@ def test_retired_command_leaves_its_key_unused() -> None:
         (refused,) = group.execute(group.nodes[1], code.hold("timer"), key="k")
         assert group.execute(group.nodes[1], code.put("a"), key="k") == ["a"]
         assert_refused(refused, "hold was retired in version 2")
+        assert http_error(refused).status == 422
 
 
 _waits = test_removal_waits_only_for_the_holder_of_such_a_call

@@ -162,7 +162,9 @@ class CommandsInForce:
         try:
             self._retired_in_queries.apply(call)
         except Lacking as lacking:
-            raise VersionNotInForce(f"the query passes {lacking}; update the caller") from None
+            error = VersionNotInForce(f"the query passes {lacking}; update the caller")
+            error.is_retired = True
+            raise error from None
 
     def defer(self, call: bytes, use: str) -> bytes:
         """Return a call as a timer or task holds it: with the parts of the record, and no others."""
@@ -213,7 +215,9 @@ def require_not_retired(method: Method, version: int, *, has_caller: bool) -> No
 
 def _refusal(reason: str, *, has_caller: bool) -> Exception:
     if has_caller:
-        return AdditionNotInForce(f"not applied: {reason}; update the caller")
+        error = AdditionNotInForce(f"not applied: {reason}; update the caller")
+        error.is_retired = True
+        return error
     return CodecError(f"{reason}; update the code that builds the call")
 
 

@@ -754,6 +754,8 @@ def _too_large(size: int, room: int) -> CodecError:
 
 
 def _failure(error: BaseException) -> CommandFailed:
+    if isinstance(error, AdditionNotInForce) and error.is_retired:
+        return detach(error)
     for cls in (TimeLimitExceeded, AdditionNotInForce):
         if isinstance(error, cls):
             return cls(text_of(error))
