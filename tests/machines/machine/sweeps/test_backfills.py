@@ -174,7 +174,7 @@ def test_backfill_and_command_cannot_stand_for_each_other(statement: str) -> Non
     with pytest.raises(CodecError, match="@backfill"):
         run(harness, statement)
     with pytest.raises(CodecError, match=r"context\.start"):
-        harness.execute(type(harness.machine).each())
+        harness.execute(harness.machine.__class__.each())
 
 
 def test_returned_row_is_refused() -> None:
