@@ -30,6 +30,7 @@ MosaikError
 │   ├── Offline                   the request was not applied; retrying is safe
 │   ├── OutcomeUnknown            the request may have been applied
 │   ├── BatchRejected             a batch was applied, and the machine rejected some of it
+│   ├── ImportStopped             an import ended early; it says which rows were applied
 │   ├── ResultUnavailable         the command was applied, but its result is no longer known
 │   ├── QueryOffline              the query timed out; retrying is safe
 │   ├── Compacted                 the events after a revision are no longer kept
@@ -84,6 +85,7 @@ __all__ = [
     "GroupMismatch",
     "GroupTerminated",
     "IdempotencyConflict",
+    "ImportStopped",
     "InternalError",
     "InvalidBatch",
     "InvalidIdempotencyKey",
@@ -382,6 +384,28 @@ class BatchRejected(GroupError):
     def __init__(self, message: str, *, results: Sequence[Any]) -> None:
         super().__init__(message)
         self.results = list(results)
+
+
+class ImportStopped(GroupError):
+    """``execute_each`` has ended early. Its `__cause__` is the error that stopped it, if any.
+
+    A row is an item of the iterable. Rows count from 1, including those that were skipped.
+
+    Attributes:
+        skip: The rows up to this one are done, except those in `failed` and `in_doubt`: they were
+            applied, skipped, or passed to ``on_rejected``. No later row was applied, unless it is in
+            doubt. Pass it as ``skip`` to continue.
+        failed: The error of each row that was invalid, was rejected or has failed. These had no effect.
+        in_doubt: The rows that may have been applied, or may still be, in ascending order.
+    """
+
+    def __init__(
+        self, message: str, *, skip: int, failed: Mapping[int, Exception], in_doubt: Sequence[int]
+    ) -> None:
+        super().__init__(message)
+        self.skip = skip
+        self.failed = dict(failed)
+        self.in_doubt = list(in_doubt)
 
 
 class ResultUnavailable(GroupError):

@@ -8,7 +8,15 @@ another handle, are written out.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Generator,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from functools import partial, wraps
 from typing import (
     Any,
@@ -27,7 +35,8 @@ from typing import (
 from mosaik._util.validation import Seconds, seconds
 from mosaik.blocking.limits import Failure, Limit, wait_failure, write_failure
 from mosaik.blocking.loop import current
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, Rejected
+from mosaik.groups.importing import ROW_TIMEOUT, Import
 from mosaik.groups.results import AppliedRange
 from mosaik.primitives.position import Applied
 from mosaik.state_machine.protocol.calls import Returning
@@ -169,6 +178,27 @@ class Executing(Closing[C_co], Generic[C_co, C, R]):
         limit = self._limit(write_failure, timeout, commands=commands)
         applied: AppliedRange[Any] = call(self, work, limit=limit)
         return applied
+
+    def execute_each(
+        self,
+        commands: Iterable[C],
+        *,
+        skip: int = 0,
+        timeout: Seconds = ROW_TIMEOUT,
+        on_progress: Callable[[int], object] | None = None,
+        on_rejected: Callable[[int, Rejected], object] | None = None,
+    ) -> int:
+        """Import any number of commands in order; see `mosaik.Group.execute_each`.
+
+        The iterable and the callbacks run on the caller's thread, so they may block. A
+        `KeyboardInterrupt` has an `ImportStopped` as its ``__cause__``.
+        """
+        target: Any = self._unwrap()
+        rows = Import(
+            target._encode_row, target._submit_row, skip, timeout, on_progress, on_rejected
+        )
+        limit = self._limit(wait_failure, timeout)
+        return rows.run_blocking(commands, lambda: current().run(rows.send, limit=limit))
 
 
 def unwrap(handle: Handle[A]) -> A:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import warnings
-from collections.abc import Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -14,9 +14,10 @@ from typing import Any, Final, Generic, Self, TypeVar, Unpack, overload
 from mosaik._util.loops import require_loop
 from mosaik._util.spans import has_span
 from mosaik._util.validation import Seconds, seconds
-from mosaik.errors import ClusterLost, ConfigError, GroupTerminated
+from mosaik.errors import ClusterLost, ConfigError, GroupTerminated, Rejected
 from mosaik.groups.bonds.interface import Bonds
 from mosaik.groups.config import Changes, ConsensusConfig, GroupConfig
+from mosaik.groups.importing import ROW_TIMEOUT, Import
 from mosaik.groups.key import GroupKey
 from mosaik.groups.key_rotation import finish_key_rotation
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt, Watch
@@ -246,6 +247,51 @@ class Group(Generic[C, Q, R]):
         """
         limit = None if timeout is None else seconds("timeout", timeout)
         return self._propose(commands, limit, many=True, feed=False)
+
+    async def execute_each(
+        self,
+        commands: Iterable[C] | AsyncIterable[C],
+        *,
+        skip: int = 0,
+        timeout: Seconds = ROW_TIMEOUT,
+        on_progress: Callable[[int], object] | None = None,
+        on_rejected: Callable[[int, Rejected], object] | None = None,
+    ) -> int:
+        """Import any number of commands, called rows: in order, each exactly once, and without a batch size.
+
+        At most 512 rows are in flight, and fewer if they are large or slow, so other callers keep their
+        turn. It starts when it is awaited, and discards the results. It is not a transaction: the rows
+        that are in flight behind a rejected one are applied too.
+
+        If it is cancelled, it waits up to three seconds for the rows in flight. The `CancelledError`
+        then has an `ImportStopped` as its ``__cause__``.
+
+        Args:
+            commands: Values of the state machine's command type. They are read on the event loop as
+                they are needed, so use an asynchronous iterable for a source that waits.
+            skip: The number of rows to leave out at the start, such as `ImportStopped.skip`.
+            timeout: The time for which each row is retried, by default 60 seconds.
+            on_progress: Called with the number of rows that were done since the previous call.
+            on_rejected: Called with a rejected row's number, counted from 1, and its error. The import
+                then continues. `PermissionDenied` and `CommandFailed` always stop it.
+
+        Returns:
+            The number of rows that were applied.
+
+        Raises:
+            ImportStopped: A row had one of the errors of `execute`, or the iterable or a callback
+                raised. It says which rows were applied, which are in doubt, and where to continue.
+            ConfigError: An argument is invalid, or there are fewer rows than ``skip``.
+        """
+        rows = Import(self._encode_row, self._submit_row, skip, timeout, on_progress, on_rejected)
+        return await rows.run(commands)
+
+    def _encode_row(self, command: Any) -> bytes:
+        return self._requests.codec.encode_checked(command)
+
+    def _submit_row(self, command: Any, payload: bytes, timeout: float) -> Pending[Any]:
+        self._require_writable()
+        return self._requests.execute_in_session(command, None, timeout, payload=payload)
 
     def feed(self, command: C) -> Pending[Index]:
         """Submit a command and wait only until the leader has appended it to its log.

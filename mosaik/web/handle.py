@@ -1,10 +1,11 @@
 """`GroupHandle`, the type of a handle that may be a `Group` or a `Client`."""
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from typing import Any, Protocol, TypeVar, overload
 
 from mosaik._util.validation import Seconds
 from mosaik.coordination.target import Target
+from mosaik.errors import Rejected
 from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.position import Applied
@@ -59,6 +60,18 @@ class GroupHandle(Target, Protocol[C_contra, Q_contra, R]):
         self, commands: Sequence[Any], *, timeout: Seconds | None = ...
     ) -> Pending[Any]:
         """Replicate several commands, as `Group.execute_many` does."""
+        ...
+
+    async def execute_each(
+        self,
+        commands: Iterable[C_contra] | AsyncIterable[C_contra],
+        *,
+        skip: int = ...,
+        timeout: Seconds = ...,
+        on_progress: Callable[[int], object] | None = ...,
+        on_rejected: Callable[[int, Rejected], object] | None = ...,
+    ) -> int:
+        """Import any number of commands, as `Group.execute_each` does."""
         ...
 
     @overload

@@ -69,6 +69,7 @@ def shape(function: Any) -> list[tuple[object, ...]]:
         text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
         text = re.sub(r"\b[a-z_]+\.|~|Async", "", text)
         text = re.sub(r"^(?:Pending|Awaitable)\[(.*)\]$", r"\1", text)
+        text = text.replace("Iterable[C] | Iterable[C]", "Iterable[C]")
         return text.replace("Generator[bytes, None]", "Generator[bytes]")
 
     signature = inspect.signature(function)

@@ -27,7 +27,7 @@ EXPECTED = {
     ): """MosaikError ConfigError InternalError InvalidTicket GroupError ResultUnavailable
         ApplyError GroupMismatch WrongKey AdminDisabled UnknownMember StorageError StorageUnavailable
         InvalidBatch CorruptEntry StorageFull StorageLocked StorageMismatch UnexpectedStore
-        StoragePoisoned StorageLost SnapshotUnavailable InvalidSnapshot StorageClosed""",
+        StoragePoisoned StorageLost SnapshotUnavailable InvalidSnapshot StorageClosed ImportStopped""",
     (503, True): "Offline QueryOffline VersionNotInForce AdditionNotInForce DialError",
     (503, False): """OutcomeUnknown GroupTerminated ClusterLost LeaseLost StreamClosed NetworkError
         LinkClosed ProtocolViolation""",

@@ -1,0 +1,310 @@
+"""`Import`, which applies the commands of an iterable of any length, for ``execute_each``.
+
+Theory of operation
+-------------------
+Each *row* is an ordinary command in the handle's session, which keeps the order and applies it once, also
+through a failover. Rows are sent in *rounds*, and a round is read only when the previous one has all its
+outcomes. So one round is all that is in memory, all that another caller can wait behind, and all that can be
+in doubt. The leader runs it in slices, like any other commands.
+
+**The size of a round** starts at one row, and follows the time that the last one took. The time that even
+one row needs is allowed on top, or a distant leader would get its rows one by one.
+
+**Stopping.** A row that cannot be read or encoded ends its round early, so exactly the rows before it are
+applied. A rejection is known only when the rest of its round is in the log, and that rest is applied.
+
+**The report** is a function of the current `_Round` alone. Its rows are in doubt from before they are sent
+until their outcomes are stored, and one assignment starts the next round. The report is therefore true
+wherever a `KeyboardInterrupt` strikes. Only `send` needs the event loop: a blocking handle runs all else,
+including the application's iterator and callbacks, on the caller's thread.
+"""
+
+import asyncio
+from collections.abc import (
+    AsyncIterable,
+    AsyncIterator,
+    Callable,
+    Collection,
+    Generator,
+    Iterable,
+    Iterator,
+    Sequence,
+)
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, Final
+
+from mosaik._util.validation import Seconds, seconds
+from mosaik.errors import (
+    ERROR_RESULTS,
+    CodecError,
+    ConfigError,
+    GroupMismatch,
+    ImportStopped,
+    InvalidTicket,
+    MosaikError,
+    Offline,
+    OutcomeUnknown,
+    PermissionDenied,
+    Rejected,
+    VersionNotInForce,
+    WrongKey,
+)
+
+#: The default seconds for which a row is retried. An import should outlast several elections.
+ROW_TIMEOUT: Final = 60.0
+#: A round takes no further row once it has this many rows, or bytes.
+MAX_ROUND_ROWS: Final = 512
+_MAX_ROUND_BYTES: Final = 512 << 10
+#: The seconds of work that a round should give the group.
+_ROUND_TIME: Final = 0.05
+#: Seconds of reading after which other tasks get the event loop.
+_READ_TIME: Final = 0.005
+#: Seconds for which an interrupted import waits for the outcomes of its round.
+_GRACE: Final = 3.0
+#: After any other error, a command may have taken effect.
+_WITHOUT_EFFECT: Final = (
+    *ERROR_RESULTS,
+    CodecError,
+    GroupMismatch,
+    InvalidTicket,
+    Offline,
+    VersionNotInForce,
+    WrongKey,
+)
+#: The most ranges of rows that a message lists.
+_MAX_RANGES: Final = 20
+
+
+@dataclass
+class _Round:
+    """The commands and payloads of the rows after the first ``start``.
+
+    ``outcomes`` has an error or None for each row that may have been sent. ``error`` is why the row after
+    those could not be read or sent.
+    """
+
+    start: int
+    rows: list[tuple[Any, bytes]] = field(default_factory=list[tuple[Any, bytes]])
+    size: int = 0
+    outcomes: Sequence[BaseException | None] = ()
+    error: Exception | None = None
+
+    def errors(self) -> dict[int, BaseException]:
+        numbered = enumerate(self.outcomes, self.start + 1)
+        return {number: error for number, error in numbered if error is not None}
+
+
+class Import:
+    """One call of ``execute_each``. ``submit`` takes a command, its result of ``encode``, and a timeout."""
+
+    def __init__(
+        self,
+        encode: Callable[[Any], bytes],
+        submit: Callable[[Any, bytes, float], asyncio.Future[Any]],
+        skip: int,
+        timeout: Seconds,
+        on_progress: Callable[[int], object] | None,
+        on_rejected: Callable[[int, Rejected], object] | None,
+    ) -> None:
+        if type(skip) is not int or skip < 0:
+            raise ConfigError(f"skip must be a number of rows, 0 or more, not {skip!r:.80}")
+        self._encode = encode
+        self._submit = submit
+        self._timeout = seconds("timeout", timeout)
+        self._on_progress = on_progress
+        self._on_rejected = on_rejected
+        self._to_skip = skip
+        self._round = _Round(skip)
+        self._round_rows = 1
+        #: The seconds of the fastest round since the last one of a single row.
+        self._latency = inf
+        self._has_ended = False
+        self._applied = 0
+
+    async def run(self, commands: Iterable[Any] | AsyncIterable[Any]) -> int:
+        """Apply all rows, and return how many took effect."""
+        rows = aiter(commands) if isinstance(commands, AsyncIterable) else _as_async(iter(commands))
+        clock = asyncio.get_running_loop().time
+        with self._reporting():
+            while not self._has_ended:
+                with self._reading():
+                    pause_at = clock() + _READ_TIME
+                    while self._add(await anext(rows)):
+                        if clock() >= pause_at:
+                            await asyncio.sleep(0)
+                            pause_at = clock() + _READ_TIME
+                await self.send()
+                self._finish_round()
+        return self._total()
+
+    def run_blocking(self, commands: Iterable[Any], send: Callable[[], None]) -> int:
+        """Do `run` on another thread. ``send`` runs `send` on the event loop, and waits for it."""
+        rows = iter(commands)
+        with self._reporting():
+            while not self._has_ended:
+                with self._reading():
+                    while self._add(next(rows)):
+                        pass
+                send()
+                self._finish_round()
+        return self._total()
+
+    @contextmanager
+    def _reading(self) -> Generator[None]:
+        """Fill the round within the block. Its rows are in doubt afterwards."""
+        try:
+            yield
+        except (StopIteration, StopAsyncIteration):
+            self._has_ended = True
+        except Exception as error:
+            if self._to_skip:
+                raise
+            self._round.error = error
+        self._round.outcomes = [_unanswered()] * len(self._round.rows)
+
+    def _add(self, command: Any) -> bool:
+        """Take a row, and return True if the round has room for another."""
+        if self._to_skip:
+            self._to_skip -= 1
+            return True
+        current = self._round
+        payload = self._encode(command)
+        current.rows.append((command, payload))
+        current.size += len(payload)
+        return len(current.rows) < self._round_rows and current.size < _MAX_ROUND_BYTES
+
+    async def send(self) -> None:
+        """Submit the round, and store its outcomes."""
+        current = self._round
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        futures: list[asyncio.Future[Any]] = []
+        try:
+            for command, payload in current.rows:
+                futures.append(self._submit(command, payload, self._timeout))
+        except MosaikError as error:
+            current.error = error
+        answered = asyncio.gather(*futures, return_exceptions=True)
+        try:
+            await asyncio.wait([answered])
+        except asyncio.CancelledError:
+            await asyncio.wait([answered], timeout=_GRACE)
+            raise
+        finally:
+            current.outcomes = [it.exception() if it.done() else _unanswered() for it in futures]
+        self._resize(len(futures), clock() - started)
+
+    def _resize(self, count: int, elapsed: float) -> None:
+        self._latency = elapsed if count == 1 else min(self._latency, elapsed)
+        allowed = _ROUND_TIME + 2 * self._latency
+        factor = 2 if 2 * elapsed <= allowed else max(allowed / elapsed, 0.5)
+        self._round_rows = min(max(round(count * factor), 1), MAX_ROUND_ROWS)
+
+    def _finish_round(self) -> None:
+        """Start the next round, or raise what stops the import."""
+        current = self._round
+        errors = current.errors()
+        rejections: list[tuple[int, Rejected]] = []
+        for number, error in errors.items():
+            if not self._on_rejected or not isinstance(error, Rejected):
+                raise error
+            if isinstance(error, PermissionDenied):  # It would refuse all further rows too.
+                raise error
+            rejections.append((number, error))
+        if current.error is not None:
+            raise current.error
+        if self._on_rejected:
+            for rejection in rejections:
+                self._on_rejected(*rejection)
+        self._round = _Round(current.start + len(current.rows))
+        self._applied += len(current.rows) - len(errors)
+        if self._on_progress and current.rows:
+            self._on_progress(len(current.rows))
+
+    def _total(self) -> int:
+        if self._to_skip:
+            skip = self._round.start
+            raise ConfigError(
+                f"cannot skip {skip} rows, because there are only {skip - self._to_skip}; pass the "
+                "same rows as before, from their start"
+            )
+        return self._applied
+
+    @contextmanager
+    def _reporting(self) -> Generator[None]:
+        try:
+            yield
+        except Exception as error:
+            raise self._report(f"{type(error).__name__}: {error}") from error
+        except BaseException as interruption:  # It must keep its class.
+            interruption.__cause__ = self._report("it was interrupted")
+            raise
+
+    def _report(self, reason: str) -> ImportStopped:
+        current = self._round
+        errors = current.errors()
+        sent = range(current.start + 1, current.start + len(current.outcomes) + 1)
+        skip = max((number for number in sent if number not in errors), default=current.start)
+        failed: dict[int, Exception] = {}
+        in_doubt: list[int] = []
+        for number, error in errors.items():
+            if not isinstance(error, _WITHOUT_EFFECT):
+                in_doubt.append(number)
+            elif number < skip or not isinstance(error, Offline):
+                failed[number] = error
+        if current.error is not None:
+            failed[sent.stop] = current.error
+        where = f" at row {min(failed)}" if failed else ""
+        outcome = describe_outcome(skip, failed, in_doubt, "skip=")
+        message = f"the import stopped{where} ({reason}). {outcome}"
+        return ImportStopped(message, skip=skip, failed=failed, in_doubt=in_doubt)
+
+
+def describe_outcome(
+    skip: int, failed: Collection[int], in_doubt: Sequence[int], option: str
+) -> str:
+    """Say what the attributes of `ImportStopped` mean. ``option`` precedes the number of rows to skip."""
+    left_out = [number for number in failed if number < skip]
+    exceptions = sorted([*left_out, *(number for number in in_doubt if number < skip)])
+    done = f"Done: {_name_range(1, skip) if skip else 'no row'}"
+    sentences = [f"{done}, except {_name_rows(exceptions)}" if exceptions else done]
+    sentences.append(f"In doubt: {_name_rows(in_doubt) or 'no row'}")
+    sentences.append("No other row was applied")
+    if in_doubt:
+        sentences.append(
+            "Once the group answers, look up the rows in doubt, and skip up to the last one that it "
+            f"has. If it has none, or repeating them does no harm, continue with {option}{skip}"
+        )
+    elif skip + 1 in failed:
+        sentences.append(
+            f"Continue with {option}{skip} to try row {skip + 1} again, or with {option}{skip + 1} "
+            "to leave it out"
+        )
+    else:
+        sentences.append(f"Continue with {option}{skip}")
+    if left_out:
+        sentences.append(f"That does not repeat {_name_rows(left_out)}")
+    return ". ".join(sentences)
+
+
+def _name_rows(numbers: Sequence[int]) -> str:
+    members = set(numbers)
+    firsts = [number for number in numbers if number - 1 not in members]
+    lasts = [number for number in numbers if number + 1 not in members]
+    named = ", ".join(map(_name_range, firsts[:_MAX_RANGES], lasts))
+    return named if len(firsts) <= _MAX_RANGES else f"{named} and others, {len(numbers)} in all"
+
+
+def _name_range(first: int, last: int) -> str:
+    return f"row {first}" if first == last else f"rows {first} to {last}"
+
+
+def _unanswered() -> OutcomeUnknown:
+    return OutcomeUnknown("outcome unknown: the group has not answered")
+
+
+async def _as_async(rows: Iterator[Any]) -> AsyncIterator[Any]:
+    for row in rows:
+        yield row
