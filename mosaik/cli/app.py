@@ -49,7 +49,7 @@ _COMMANDS: Final = {
     "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),
     "schema": ("schema", "Check whether a machine's code fits existing data."),
     "snapshot": ("cluster.administration", "Take snapshots on a running group's members."),
-    "state": ("state", "Show the state of a Machine, and how it came about."),
+    "state": ("state", "Show or export the state of a Machine, and show its history."),
     "status": ("cluster.status", "Show a group's members, their lag, and any problems."),
     "storage": ("storage", "List and test storage backends."),
     "stream": ("cluster.stream", "List streams and print their items."),

@@ -1,4 +1,4 @@
-"""``mosaik state``: show the state of a `Machine` and its history, from a running group or a backup."""
+"""``mosaik state``: the state of a `Machine` and its history, from a running group or a backup."""
 
 import json
 import sys
@@ -8,7 +8,7 @@ from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import click
 import msgspec
@@ -20,20 +20,27 @@ from mosaik.cli.output import (
     format_count,
     format_size,
     format_table,
+    print_admin_warnings,
     print_lines,
+    print_result,
     print_warning,
     printable,
     progress_bar,
 )
 from mosaik.cli.rows import change_fields, format_change
 from mosaik.client.operator import Operator
+from mosaik.errors import DialCause, DialError, GroupTerminated, StorageUnavailable
 from mosaik.state import RowChange, State, StateReader
+from mosaik.state.export.directory import check_target
+from mosaik.state.export.formats import WRITERS
 from mosaik.state.text import key_text, to_json, value_text
 from mosaik.storage.backup.point import format_time, parse_point
 
 #: The rows that are printed at once. The first batch decides the width of the keys.
 _BATCH: Final = 1000
 _MAX_KEY_WIDTH: Final = 40
+#: How often a backup is fetched before its error counts.
+_FETCH_ATTEMPTS: Final = 3
 
 _from_option: Final = click.option(
     "--from",
@@ -49,9 +56,9 @@ _member_option: Final = click.option(
 
 @click.group()
 def state() -> None:
-    """Show the state of a Machine, and how it came about.
+    """Show or export the state of a Machine, and show its history.
 
-    Neither command needs the application's code, or changes anything. From a running group, they fetch a
+    No command needs the application's code, or changes the group. From a running group, they fetch a
     backup into a temporary directory. That needs the operator's role, and any encryption key of the
     member. For a KeyValue group, use `mosaik kv`.
     """
@@ -80,8 +87,7 @@ def show(
     with _open(history=point is not None, **source) as reader:
         found = reader.state(point)
     rows = None if attribute is None else found.rows(attribute, ... if key is None else key)
-    time = format_time(found.time)
-    click.echo(f"State at index {found.index} ({time}), version {found.version}", err=True)
+    _print_position(found)
     if attribute is None or rows is None:
         _print_attributes(found, as_json)
     elif key is None:
@@ -126,6 +132,56 @@ def history(attribute: str, key: str | None, as_json: bool, **source: Any) -> No
     click.echo(f"{format_count(count, 'change')} in the retained history, {retained}", err=True)
 
 
+@state.command()
+@click.argument("directory", type=click.Path(path_type=Path))
+@click.argument("attributes", metavar="[ATTRIBUTE]...", nargs=-1)
+@click.option(
+    "--format",
+    type=click.Choice([*WRITERS]),
+    default="parquet",
+    show_default=True,
+    help="Parquet needs the extra `arrow`.",
+)
+@click.option(
+    "--at", metavar="INDEX|TIME", help="Export the state after this entry, or at this time."
+)
+@_from_option
+@_member_option
+@connection_options(takes_id=True)
+@encryption_option
+@json_option
+def export(
+    directory: Path,
+    attributes: tuple[str, ...],
+    format: Literal["parquet", "csv", "jsonl"],
+    at: str | None,
+    as_json: bool,
+    **source: Any,
+) -> None:
+    """Write each ATTRIBUTE, by default all, to a file in the new DIRECTORY.
+
+    All files are of one log index. They have the column _key, and a typed column for each field. Secrets
+    are masked. `mosaik execute --rows` reads such a file.
+    """
+    point = None if at is None else parse_point(at)
+    check_target(directory, format)
+    with _open(history=point is not None, **source) as reader:
+        found = reader.state(point)
+    _print_position(found)
+    print_admin_warnings()
+    progress = partial(progress_bar, unit="rows")
+    counts = found.export(directory, *attributes, format=format, progress=progress)
+    files = [(str(path), count, path.stat().st_size) for path, count in counts.items()]
+    report = {
+        "index": found.index,
+        "time": format_time(found.time),
+        "version": found.version,
+        "files": [{"path": path, "rows": count, "size": size} for path, count, size in files],
+    }
+    rows = [(path, f"{count:,}", format_size(size)) for path, count, size in files]
+    print_result(report, format_table([("FILE", "ROWS", "SIZE"), *rows]), as_json=as_json)
+
+
 @contextmanager
 def _open(backup: Path | None, **options: Any) -> Generator[StateReader]:
     """Read the given backup, or else one from the running group."""
@@ -150,8 +206,23 @@ def _open(backup: Path | None, **options: Any) -> Generator[StateReader]:
 
 @with_operator
 async def _fetch(operator: Operator, target: Path, member: str | None, history: bool) -> None:
-    with progress_bar("fetching", None, "bytes") as advance:
-        await operator.backup(target, member, history=history, on_progress=advance)
+    """Fetch a backup. If its member fails meanwhile, start again, by default with the next leader."""
+    for attempt in range(1, _FETCH_ATTEMPTS + 1):
+        try:
+            with progress_bar("fetching", None, "bytes") as advance:
+                await operator.backup(target, member, history=history, on_progress=advance)
+        except (DialError, GroupTerminated, StorageUnavailable) as error:
+            is_unreachable = isinstance(error, DialError) and error.cause is not DialCause.OTHER
+            if is_unreachable or attempt == _FETCH_ATTEMPTS:
+                raise
+            print_warning("the state could not be fetched; trying again")
+        else:
+            return
+
+
+def _print_position(found: State) -> None:
+    time = format_time(found.time)
+    click.echo(f"State at index {found.index} ({time}), version {found.version}", err=True)
 
 
 def _print_attributes(found: State, as_json: bool) -> None:

@@ -1,13 +1,17 @@
 """`State`: the attributes of a `Machine` at one log index."""
 
+import os
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, Literal
 
 import msgspec
 
+from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.errors import ConfigError
 from mosaik.state.attributes import Attributes, unknown_attribute
+from mosaik.state.export.directory import write_directory
 from mosaik.state.labels import describe_types
 from mosaik.state.text import key_matcher
 from mosaik.state.values import NoValue
@@ -85,6 +89,34 @@ class State:
                 f"{attribute} is stored as one row; leave out the key to see it whole"
             )
         return iter([(None, value)])
+
+    def export(
+        self,
+        directory: str | os.PathLike[str],
+        *attributes: str,
+        format: Literal["parquet", "csv", "jsonl"] = "parquet",
+        progress: ProgressTracker = no_progress,
+    ) -> dict[Path, int]:
+        """Write one file for each attribute, with a typed column for each field. It blocks.
+
+        Secrets are masked. Only their owner can read the files, which appear when all are complete.
+
+        Args:
+            directory: A new or empty directory.
+            attributes: The names of the attributes, by default all.
+            format: The format and the suffix of the files. Parquet needs the extra `arrow`.
+            progress: As for `StateReader`, but it counts rows.
+
+        Returns:
+            The number of rows in each file, by its path.
+
+        Raises:
+            ConfigError: An attribute or the format is unknown, the directory is not empty, or pyarrow
+                is missing.
+            CodecError: A value cannot be written, for example because it contains itself.
+            StorageUnavailable: A file cannot be written.
+        """
+        return write_directory(self._attributes, Path(directory), attributes, format, progress)
 
     def _stored_name(self, attribute: str) -> str:
         names = self._attributes.names()

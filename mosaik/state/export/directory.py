@@ -1,0 +1,131 @@
+"""Writes a directory with one file for each attribute. The files get their names when all are complete."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from itertools import chain, takewhile
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from mosaik._system.files import open_movable
+from mosaik._system.fs import make_directory
+from mosaik._system.syncs import sync_directory, sync_file
+from mosaik._util.arrow import load_arrow
+from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
+from mosaik.errors import CodecError, ConfigError, StorageUnavailable
+from mosaik.schema.model import StateSchema
+from mosaik.state.attributes import Attributes, unknown_attribute
+from mosaik.state.export.formats import WRITERS, Writer
+from mosaik.state.export.plain import Plain
+from mosaik.state.export.table import Table
+from mosaik.state.values import NoValue
+
+
+def check_target(directory: Path, format: str) -> None:
+    """Raise `ConfigError` for what would stop an export, as far as that needs no state."""
+    if format not in WRITERS:
+        raise ConfigError(f"unknown format {format!r:.80}; use one of {', '.join(WRITERS)}")
+    if format == "parquet":
+        load_arrow()
+    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        raise ConfigError(
+            f"{directory} is not an empty directory; name a new one, so that all its files are of "
+            "one log index"
+        )
+
+
+def write_directory(
+    attributes: Attributes,
+    directory: Path,
+    wanted: Sequence[str],
+    format: str,
+    progress: ProgressTracker,
+) -> dict[Path, int]:
+    """Do `State.export`."""
+    # The record of mosaik 0.11 has too little of the types, so there the values decide.
+    plain = Plain(attributes.classes.schema if attributes.is_typed else StateSchema())
+    names = _select(attributes, wanted)
+    counts: dict[Path, int] = {}
+    try:
+        check_target(directory, format)
+        make_directory(directory)
+        with ExitStack() as cleanup:
+            for label, name in names.items():
+                path = directory / f"{label}.{format}"
+                table = Table(attributes, name, plain)
+                with open(_draft_of(path), "xb", opener=open_movable) as file:
+                    cleanup.callback(_draft_of(path).unlink, missing_ok=True)
+                    _write_file(file, table, WRITERS[format], label, progress)
+                counts[path] = table.count
+            for path in counts:
+                _draft_of(path).rename(path)
+        sync_directory(directory)
+    except OSError as error:
+        raise StorageUnavailable(f"{directory} cannot be written: {error}") from error
+    for field in sorted(plain.lacking):
+        warn(f"{field} is empty in some rows: they have its default, which only the code holds")
+    return counts
+
+
+def _draft_of(path: Path) -> Path:
+    return path.with_name(f"{path.name}.part")
+
+
+def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
+    """Return the stored name of each attribute to export, by its name in the code."""
+    declared = attributes.classes.schema.attributes
+    # Rows that the schema lacks are incomplete, such as those of an index that is being built.
+    known = {
+        label: name
+        for label, name in attributes.names().items()
+        if name in declared or not attributes.is_typed
+    }
+    selected: dict[str, str] = {}
+    for given in wanted or known:
+        if (name := known.get(given, given)) not in known.values():
+            raise unknown_attribute(given, known)
+        label = attributes.label(name)
+        if not label.isidentifier():  # It becomes the name of a file.
+            raise CodecError(f"the recorded schema has the invalid attribute {label!r:.100}")
+        if name not in attributes.rows.heads and attributes.whole(name) is NoValue.DEFAULT:
+            warn(f"{label} is left out: it still has its default, which only the code holds")
+        else:
+            selected[label] = name
+    return selected
+
+
+def _write_file(
+    file: BinaryIO, table: Table, write: Writer, label: str, progress: ProgressTracker
+) -> None:
+    is_complete = False
+    while not is_complete:  # At most twice, because the first attempt sees all values.
+        file.seek(0)
+        file.truncate()
+        with progress(f"writing {label}", table.count) as advance:
+            try:
+                is_complete = _attempt(file, table, write, advance)
+            except (RecursionError, ValueError) as error:
+                is_deep = isinstance(error, RecursionError)
+                reason = "a value contains itself or is nested too deeply" if is_deep else error
+                raise CodecError(
+                    f"{label} cannot be exported: {reason}. Name the other attributes, and read this "
+                    f"one with `mosaik state show {label} --json`"
+                ) from None
+    file.flush()
+    sync_file(file.fileno())
+
+
+def _attempt(file: BinaryIO, table: Table, write: Writer, advance: ProgressCallback) -> bool:
+    """Write with the columns of the first batch. Return False if a later batch has widened them."""
+
+    def read() -> Iterator[list[list[Any]]]:
+        for batch in table.batches():
+            yield batch
+            advance(len(batch[0]))
+
+    batches = read()
+    first = next(batches)
+    headings = table.headings
+    write(file, headings, chain([first], takewhile(lambda _: table.headings == headings, batches)))
+    for _ in batches:
+        pass
+    return table.headings == headings

@@ -1,0 +1,180 @@
+"""The form of exported values, which is the JSON that ``mosaik execute`` reads.
+
+`mosaik.state.text` is for people instead: it names every class, and shows an enum's member by its name.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from datetime import datetime, time
+from itertools import repeat
+from math import isfinite
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from mosaik.encoding.clocks import show_clock
+from mosaik.encoding.wire_type import TAG_FIELD
+from mosaik.primitives.ids import Digest
+from mosaik.schema.model import (
+    ANY,
+    Alternative,
+    ClassKind,
+    Container,
+    Reference,
+    StateSchema,
+    Type,
+    Variable,
+)
+from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
+from mosaik.state.values import EnumMember, Record
+
+#: The name of the column that holds the key of a row. No model can have such a field.
+KEY_COLUMN: Final = "_key"
+#: JSON has no such numbers, so they are text.
+NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
+COLLECTIONS: Final = (list, tuple, deque, set, frozenset)
+_JSON_SCALARS: Final = frozenset((type(None), bool, int, str))
+
+
+def json_text(value: Any) -> str:
+    """Encode a result of `Plain.json`."""
+    return msgspec.json.encode(value).decode()
+
+
+def json_scalar(value: Any) -> Any:
+    """Return a standard scalar as a JSON type."""
+    if value.__class__ in _JSON_SCALARS:
+        return value
+    if isinstance(value, float):
+        return value if isfinite(value) else NOT_FINITE[str(value)]
+    if isinstance(value, datetime | time):
+        return show_clock(value)
+    try:
+        return msgspec.to_builtins(value)
+    except TypeError:  # such as a time zone
+        return str(value)
+
+
+class Plain:
+    """Converts the values of one schema. An empty `Type` is one that the log does not record."""
+
+    def __init__(self, schema: StateSchema) -> None:
+        self.schema: Final = schema
+        classes = schema.classes.items()
+        self._opaque = {schema.label(tag) for tag, cls in classes if cls.kind is ClassKind.OPAQUE}
+        #: The fields that some record was stored without, and whose default the log lacks.
+        self.lacking: Final[set[str]] = set()
+        self._fields: dict[Reference, dict[str, Type]] = {}
+
+    def records(self, of: Type) -> list[Reference]:
+        """Return the alternatives that have fields."""
+        kinds = (ClassKind.RECORD, ClassKind.TYPED_DICT)
+        references = (each for each in of if isinstance(each, Reference))
+        return [each for each in references if self.schema.classes[each.name].kind in kinds]
+
+    def field_types(self, record: Reference) -> dict[str, Type]:
+        """Return the type of each field by its name in the code."""
+        if record not in self._fields:
+            fields = self.schema.classes[record.name].fields.items()
+            self._fields[record] = {
+                field.label or name: _bound(field.type, record.arguments) for name, field in fields
+            }
+        return self._fields[record]
+
+    def fields(self, value: Any, record: Reference) -> dict[str, Any] | None:
+        """Return the fields of a value without the retired ones, or None if it is of another class."""
+        cls = self.schema.classes[record.name]
+        if cls.kind is ClassKind.TYPED_DICT:
+            fits = value.__class__ is dict and all(type(key) is str for key in value)
+            return value if fits else None
+        name = cls.label or record.name.rpartition(":")[2]
+        if value.__class__ is not Record or value.type_name.partition("[")[0] != name:
+            return None
+        declared = self.field_types(record)
+        fields: dict[str, Any] = value.fields
+        if fields.keys() == declared.keys():
+            return fields
+        self.lacking.update(f"{name}.{field}" for field in declared.keys() - fields.keys())
+        return {field: it for field, it in fields.items() if cls.has_extra or field in declared}
+
+    def scalar(self, value: Any) -> Any:
+        """Return the standard scalar that a value stands for, or else the value."""
+        if value.__class__ in _JSON_SCALARS:
+            return value
+        if isinstance(value, EnumMember):
+            return value.name if value.value is None else value.value
+        if isinstance(value, Record) and value.type_name in self._opaque:
+            return value.fields.get("value", value)
+        if isinstance(value, Digest):
+            return value.hex()
+        if isinstance(value, str):  # a masked secret
+            return str(value)
+        if isinstance(value, int):
+            return int(value)
+        return None if value is msgspec.UNSET else value
+
+    def json(self, value: Any, of: Type) -> Any:
+        """Return a value as JSON types. Raise `RecursionError` if it contains itself."""
+        value = self.scalar(value)
+        cls: Any = value.__class__
+        if cls is Record or issubclass(cls, dict):
+            return self._object(value, of)
+        if not issubclass(cls, COLLECTIONS):
+            return json_scalar(value)
+        types: Iterable[Type] = repeat(item_type(of))
+        for each in _containers(of, mappings=False):
+            if each.name == "tuple" and len(each.arguments) == len(value):
+                types = each.arguments
+        items = [*map(self.json, value, types)]
+        return sorted(items, key=json_text) if issubclass(cls, set | frozenset) else items
+
+    def _object(self, value: Any, of: Type) -> Any:
+        records = self.records(of)
+        for record in records:
+            if (fields := self.fields(value, record)) is None:
+                continue
+            types = self.field_types(record)
+            named = {name: self.json(each, types.get(name, ())) for name, each in fields.items()}
+            if value.__class__ is Record and (len(records) > 1 or ANY in of):
+                return {TAG_FIELD: record.name.rpartition(":")[2], **named}
+            is_tuple = self.schema.classes[record.name].scalar == "tuple"
+            return [*named.values()] if is_tuple else named
+        if value.__class__ is Record:
+            return {TAG_FIELD: value.type_name, **self._object(value.fields, ())}
+        keys, values = entry_types(of)
+        pairs = [[self.json(key, keys), self.json(each, values)] for key, each in value.items()]
+        named = {key if type(key) is str else json_text(key): each for key, each in pairs}
+        return named if len(named) == len(pairs) else pairs  # It has keys such as 1 and "1".
+
+
+def item_type(of: Type) -> Type:
+    """Return the type of the items of a sequence or a set."""
+    containers = _containers(of, mappings=False)
+    return tuple({it: None for each in containers for part in each.arguments for it in part})
+
+
+def entry_types(of: Type) -> tuple[Type, Type]:
+    """Return the types of the keys and of the values of a mapping."""
+    containers = _containers(of, mappings=True)
+    keys = tuple(it for each in containers for it in each.arguments[0])
+    return keys, tuple(it for each in containers for it in each.arguments[1])
+
+
+def _containers(of: Type, *, mappings: bool) -> list[Container]:
+    containers = (each for each in of if isinstance(each, Container))
+    return [each for each in containers if (CONTAINERS[each.name] <= MAPPINGS) == mappings]
+
+
+def _bound(of: Type, arguments: tuple[Type, ...]) -> Type:
+    """Replace the variables in the type of a generic class's field."""
+    bound: list[Alternative] = []
+    for each in of:
+        if isinstance(each, Variable):
+            bound += arguments[each.position]
+        elif isinstance(each, Container | Reference):
+            inner = tuple(_bound(part, arguments) for part in each.arguments)
+            bound.append(replace(each, arguments=inner))
+        else:
+            bound.append(each)
+    return tuple(bound)

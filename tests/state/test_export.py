@@ -1,0 +1,155 @@
+"""`State.export`, with DuckDB as the reader."""
+
+import sys
+from collections import deque
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any, Literal
+from uuid import UUID
+
+import duckdb
+import pydantic
+import pytest
+
+from mosaik import ConfigError, IndexOf, Machine, StoredAs, Table, command
+from mosaik.errors import CodecError
+from mosaik.state import State, StateReader
+from mosaik.state.export import table
+from tests.client.member import member
+
+SECRET = pydantic.SecretStr("hunter2")
+AT = datetime(2026, 3, 1, tzinfo=UTC)
+
+
+@dataclass
+class Order:
+    who: Annotated[str, StoredAs("name")]
+    price: Decimal
+    at: datetime = AT
+    id: UUID = UUID(int=1)  # noqa: RUF009 - it is immutable
+    due: date | None = None
+    token: pydantic.SecretStr = SECRET
+    older: tuple[pydantic.SecretStr, ...] = (SECRET,)
+
+
+class Shop(Machine, name="shop"):
+    orders: Table[int, Order]
+    by_who: Annotated[Table[tuple[str, int], int], IndexOf("orders", "who")]
+    none: dict[str, Order] = {}
+    total: int = 7
+    tags: set[str] = {"b", "a"}
+    queue: deque[float] = deque([0.5])
+    listed: list[bool] = [True, False]
+    numbers: dict[int, int] = {}
+    times: dict[int, datetime] = {}
+    unending: list[Any] = []
+
+    @command
+    def fill(self) -> None:
+        self.orders[1] = Order("ann", Decimal("1.5"))
+        self.orders[2] = Order("bob", Decimal("0.125"))
+        self.numbers.update({1: 1, 2: 2**70})
+        self.times.update({1: AT, 2: AT.replace(tzinfo=None)})
+
+    @command
+    def tangle(self) -> None:
+        self.unending.append(self.unending)
+
+
+@pytest.fixture
+async def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> StateReader:
+    monkeypatch.chdir(tmp_path)
+    async with member(Shop()) as node:
+        await node.group.execute_many([Shop.fill(), Shop.tangle()])
+        await node.group.backup("backup")
+    return StateReader("backup")
+
+
+def filled(reader: StateReader) -> State:
+    return reader.state(reader.last_index - 1)
+
+
+def sql(text: str) -> list[Any]:
+    with duckdb.connect(config={"threads": 1}) as database:
+        return database.sql(text).fetchall()
+
+
+def types(name: str) -> dict[str, str]:
+    return dict(row[:2] for row in sql(f"DESCRIBE 'out/{name}.parquet'"))
+
+
+async def test_columns_have_their_declared_types_and_widen_for_later_rows(
+    reader: StateReader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(table, "_BATCH_ROWS", 1)
+    filled(reader).export("out")
+    expected = {
+        "_key": "BIGINT",
+        "who": "VARCHAR",
+        "price": "DECIMAL(38,3)",
+        "at": "TIMESTAMP WITH TIME ZONE",
+        "id": "UUID",
+        "due": "DATE",
+        "token": "VARCHAR",
+        "older": "JSON",
+    }
+    assert [*types("orders").items()] == [*expected.items()]
+    assert types("none") == expected | {"_key": "VARCHAR", "price": "DECIMAL(38,0)"}
+    assert sql("SELECT sum(price) FROM 'out/orders.parquet'") == [(Decimal("1.625"),)]
+    for name, rows in {
+        "by_who": [('["ann",1]', 1), ('["bob",2]', 2)],
+        "total": [(7,)],
+        "tags": [("a",), ("b",)],
+        "queue": [(0, 0.5)],
+        "listed": [(0, True), (1, False)],
+        "numbers": [(1, "1"), (2, str(2**70))],
+        "times": [(1, "2026-03-01T00:00:00+00:00"), (2, "2026-03-01T00:00:00")],
+    }.items():
+        assert sql(f"FROM 'out/{name}.parquet'") == rows
+
+
+@pytest.mark.parametrize("format", ["parquet", "csv", "jsonl"])
+async def test_secrets_are_masked(
+    reader: StateReader, format: Literal["parquet", "csv", "jsonl"]
+) -> None:
+    assert filled(reader).export("out", "orders", format=format) == {
+        Path(f"out/orders.{format}"): 2
+    }
+    rows = str(sql(f"SELECT token, older FROM 'out/orders.{format}'"))
+    assert (rows.count("**********"), "hunter2" in rows) == (4, False)
+
+
+async def test_columns_follow_the_values_without_a_typed_record(
+    reader: StateReader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = filled(reader)
+    monkeypatch.setattr(state._attributes, "is_typed", False)
+    state.export("out")
+    assert types("orders").items() > {("_key", "BIGINT"), ("price", "DECIMAL(38,3)")}
+
+
+async def test_rows_that_the_schema_lacks_are_not_exported(
+    reader: StateReader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = filled(reader)
+    monkeypatch.delitem(state._attributes.classes.schema.attributes, "by_who")
+    assert Path("out/by_who.csv") not in state.export("out", format="csv")
+
+
+async def test_failed_export_leaves_no_file_and_replaces_none(
+    reader: StateReader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = reader.state()
+    with pytest.raises(CodecError, match="unending cannot be exported: a value contains itself"):
+        state.export("out")
+    assert not [*Path("out").iterdir()]
+    with pytest.raises(ConfigError, match="no attribute 'order'"):
+        state.export("out", "order")
+    state.export("out", "total")
+    with pytest.raises(ConfigError, match="not an empty directory"):
+        state.export("out", "total")
+    monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
+    with pytest.raises(ConfigError, match=r"mosaik-raft\[arrow\]"):
+        state.export("other")
