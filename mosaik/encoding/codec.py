@@ -204,16 +204,38 @@ def decode_json(
     converters, validators and default factories run. Raise `ValueError` if the text is not a value
     of the type, or has a field that the type lacks.
     """
-    of = union_member(of, class_name)
-    wire = wire_type(of, zones=bool(find_note(encoded) or _find_zone(encoded)))
+    return json_decoder(union_member(of, class_name), construct=construct)(encoded)
+
+
+def json_decoder(of: Any, *, construct: bool) -> Convert:
+    """Return a function that does `decode_json` for many values of one type."""
+    by_zones: dict[bool, Convert] = {}
+
+    def decode(encoded: bytes | msgspec.Raw) -> Any:
+        zones = bool(find_note(encoded) or _find_zone(encoded))
+        if zones not in by_zones:
+            by_zones[zones] = _wire_json_decoder(wire_type(of, zones=zones), construct=construct)
+        return by_zones[zones](encoded)
+
+    return decode
+
+
+def _wire_json_decoder(wire: Any, *, construct: bool) -> Convert:
     info = inspect.type_info(wire)
-    if any(isinstance(it, Record) and allows_extra(class_of(it)) for it in walk(info)):
-        encoded = msgspec.json.encode(_with_extra_nested(msgspec.json.decode(encoded), info))
-    value = msgspec.json.decode(encoded, type=wire, dec_hook=_from_json)
-    if (unknown := UnknownFields(info)).are_possible:
-        unknown.check(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
+    has_extra = any(isinstance(it, Record) and allows_extra(class_of(it)) for it in walk(info))
+    decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(wire, dec_hook=_from_json)
+    unknown = UnknownFields(info)
     convert = from_wire(info, construct=construct)
-    return convert(value) if convert else value
+
+    def decode(encoded: bytes | msgspec.Raw) -> Any:
+        if has_extra:
+            encoded = msgspec.json.encode(_with_extra_nested(msgspec.json.decode(encoded), info))
+        value = decoder.decode(encoded)
+        if unknown.are_possible:
+            unknown.check(msgspec.msgpack.encode(msgspec.json.decode(encoded)))
+        return convert(value) if convert else value
+
+    return decode
 
 
 def _with_extra_nested(data: Any, part: inspect.Type) -> Any:

@@ -1,13 +1,18 @@
 """``mosaik query`` and ``mosaik execute``: call the configured state machine with JSON arguments."""
 
 import asyncio
+from pathlib import Path
 from typing import Any, Final
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from mosaik._util.validation import did_you_mean
-from mosaik.cli.cluster.connection import with_machine
+from mosaik.cli.cluster.connection import Exit, with_machine
+from mosaik.cli.cluster.importing.commands import CommandBuilder
+from mosaik.cli.cluster.importing.files import format_of
+from mosaik.cli.cluster.importing.run import FileImport
 from mosaik.cli.cluster.values import format_value
 from mosaik.cli.output import print_warning
 from mosaik.client import Client
@@ -20,6 +25,7 @@ from mosaik.encoding.annotations import (
 from mosaik.encoding.codec import decode_json
 from mosaik.encoding.records import is_record
 from mosaik.errors import CommandFailed, VersionNotInForce
+from mosaik.groups.importing import ROW_TIMEOUT
 from mosaik.machines import StateMachine
 from mosaik.primitives.entry import InternalCommand
 from mosaik.state_machine.protocol.calls import name_of
@@ -55,6 +61,16 @@ async def query(
 @click.argument("arguments", default="{}")
 @_json_option
 @click.option("--idempotency-key", metavar="KEY", help="A repeat with KEY gets the first result.")
+@click.option(
+    "--rows",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Apply the command for each row of a .csv, .jsonl or .parquet file.",
+)
+@click.option(
+    "--skip", metavar="N", type=click.IntRange(0), default=0, help="Leave out the first N rows."
+)
+@click.option("--keep-going", is_flag=True, help="Name each rejected row, and continue.")
 async def execute(
     client: Client[Any, Any, Any],
     machine: StateMachine[Any, Any, Any],
@@ -62,11 +78,28 @@ async def execute(
     arguments: str,
     as_json: bool,
     idempotency_key: str | None,
-) -> None:
+    rows: Path | None,
+    skip: int,
+    keep_going: bool,
+) -> int:
     """Apply the command NAME of the configured machine exactly once, and print its result as JSON.
 
     ARGUMENTS is a JSON object, such as '{"seat": "A1", "who": "ann"}'.
+
+    With --rows, the columns are the command's arguments, or the fields of its one record. The rows are
+    applied in order, and each is retried for 60 seconds, or for --timeout. If the import stops, it says
+    which rows were applied, and how to continue.
     """
+    if rows is not None:
+        if arguments != "{}" or idempotency_key is not None:
+            raise click.UsageError("with --rows, leave out ARGUMENTS and --idempotency-key")
+        reader = format_of(rows)
+        builder = CommandBuilder(name, _find(machine, "execute", name), is_text=reader.is_text)
+        with rows.open("rb") as file:
+            importing = FileImport(rows, reader(file), builder, skip, as_json=as_json)
+            return await importing.run(client, _row_timeout(), keep_going=keep_going)
+    if skip or keep_going:
+        raise click.UsageError("--skip and --keep-going need --rows")
     command = _build(machine, "execute", name, arguments)
     try:
         applied = await client.execute(command, idempotency_key=idempotency_key)
@@ -83,6 +116,13 @@ async def execute(
             f"{name} failed on the leader, whose log has the details, and had no effect: {error}"
         ) from error.__cause__
     click.echo(format_value(applied.result, indent=None if as_json else 2))
+    return Exit.OK
+
+
+def _row_timeout() -> float:
+    context = click.get_current_context()
+    is_default = context.get_parameter_source("timeout") is ParameterSource.DEFAULT
+    return ROW_TIMEOUT if is_default else float(context.params["timeout"])
 
 
 def _by_name(of: Any) -> dict[str, Any]:
@@ -95,8 +135,8 @@ def _by_name(of: Any) -> dict[str, Any]:
     }
 
 
-def _build(machine: StateMachine[Any, Any, Any], verb: str, name: str, arguments: str) -> Any:
-    """Create the request that ``mosaik VERB NAME ARGUMENTS`` submits."""
+def _find(machine: StateMachine[Any, Any, Any], verb: str, name: str) -> Any:
+    """Return the type of the requests that ``mosaik VERB NAME`` submits."""
     by_verb = {"execute": _by_name(machine.command_type), "query": _by_name(machine.query_type)}
     calls = by_verb.pop(verb)
     if name not in calls:
@@ -108,11 +148,17 @@ def _build(machine: StateMachine[Any, Any, Any], verb: str, name: str, arguments
         else:
             remedy = f"the machine has no named method or class to {verb}; use a Client"
         raise click.BadParameter(remedy, param_hint=f"NAME {name!r}")
-    fields = {each.name: each.annotation for each in bound_fields(calls[name])}
+    return calls[name]
+
+
+def _build(machine: StateMachine[Any, Any, Any], verb: str, name: str, arguments: str) -> Any:
+    """Create the request that ``mosaik VERB NAME ARGUMENTS`` submits."""
+    call = _find(machine, verb, name)
+    fields = {each.name: each.annotation for each in bound_fields(call)}
     try:
         given = msgspec.json.decode(arguments, type=dict[str, msgspec.Raw])
         values = {key: _argument(key, text, fields.get(key, Any)) for key, text in given.items()}
-        return class_in(calls[name])(**values)
+        return class_in(call)(**values)
     except (ValueError, TypeError, RecursionError) as error:
         takes = f"{name} takes a JSON object with: {', '.join(fields) or 'no keys'}"
         raise click.BadParameter(f"{error}\n{takes}", param_hint="ARGUMENTS") from error

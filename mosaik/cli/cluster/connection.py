@@ -57,7 +57,7 @@ class Exit(IntEnum):
     NO_SUCH_PROGRAM = 127
 
 
-_STATUSES: Final[dict[type[MosaikError], Exit]] = {
+_STATUSES: Final[dict[type, Exit]] = {
     DialError: Exit.UNREACHABLE,
     WrongKey: Exit.DENIED,
     InvalidTicket: Exit.DENIED,
@@ -98,6 +98,11 @@ _SETTINGS: Final = {
     "allow_group_access": "network.allow_group_access",
     "timeout": "clients.timeout",
 }
+
+
+def status_of(error: BaseException | None) -> Exit:
+    """Return the exit status of a command that an error has ended."""
+    return _STATUSES.get(type(error), Exit.FAILED)
 
 
 def with_operator(body: _Body) -> Callable[..., int]:
@@ -226,7 +231,7 @@ def _command(
             return asyncio.run(run(config, settings, **options)) or Exit.OK
         except MosaikError as error:
             print_warning(format_error(error))
-            return _STATUSES.get(type(error), Exit.FAILED)
+            return status_of(error)
 
     return connection_options(takes_id=takes_id)(command)
 

@@ -1,0 +1,115 @@
+"""`CellReader`, which reads a cell as the type that the code declares for its column.
+
+Each cell becomes JSON, and is then read as an argument of ``mosaik execute`` is. The type alone decides how
+the text of a CSV cell becomes JSON, so "007" is never a number in one row and a text in the next.
+"""
+
+import json
+from collections.abc import Iterator
+from decimal import Decimal
+from enum import Enum
+from types import NoneType
+from typing import Any, Final, Literal, NotRequired, Required, get_args, get_origin
+
+import msgspec
+
+from mosaik.encoding.annotations import annotations_within, bare_type, class_in, union_members
+from mosaik.encoding.codec import json_decoder
+from mosaik.encoding.registered import CONVERTERS
+from mosaik.encoding.text_classes import MASK, is_secret
+from mosaik.encoding.text_form import is_textual
+from mosaik.encoding.wire_type import extended, validated_class
+from mosaik.primitives.ids import Digest
+from mosaik.state.export.plain import NOT_FINITE, json_scalar
+
+#: What an empty cell gives if the argument or field should get its default.
+OMITTED: Final = object()
+
+_BOOLEANS: Final = {"true": b"true", "false": b"false"}
+_NOT_FINITE: Final = {
+    f"{quote}{text}{quote}".encode(): float(text)
+    for text in (*NOT_FINITE, *NOT_FINITE.values())
+    for quote in ("", '"')
+}
+
+
+class CellReader:
+    """The reader of one column. See `RowFile` for ``is_text``."""
+
+    def __init__(self, of: Any, *, is_optional: bool, is_text: bool) -> None:
+        if get_origin(of) in (Required, NotRequired):
+            is_optional = get_origin(of) is NotRequired
+            of = get_args(of)[0]
+        self._decode = json_decoder(extended(of), construct=True)
+        self._is_optional = is_optional
+        self._is_text = is_text
+        classes = {*_classes_of(of)}
+        self._allows_none = bool(classes & {NoneType, Any, object})
+        self._classes = classes - {NoneType, msgspec.UnsetType}
+        self._takes_only_text = all(map(_is_text_in_json, self._classes))
+        self._takes_only_numbers = float in classes and self._classes <= {int, float}
+        self._takes_any_text = str in map(class_in, union_members(of)) and self._takes_only_text
+        within = (class_in(part) for _, part in annotations_within(of))
+        self._has_secret = any(isinstance(cls, type) and is_secret(cls) for cls in within)
+
+    def read(self, cell: Any) -> Any:
+        """Return the value of a cell or `OMITTED`, or raise `ValueError`."""
+        encoded = self._as_json(cell)
+        if cell is None or encoded == b"null":
+            return self._read_empty()
+        if self._has_secret and f'"{MASK}"'.encode() in encoded:
+            raise ValueError("an export has masked this secret; put the real one in its place")
+        if self._takes_only_numbers and encoded in _NOT_FINITE:
+            return _NOT_FINITE[encoded]
+        try:
+            return self._decode(encoded)
+        except msgspec.ValidationError:
+            raise
+        except msgspec.DecodeError:
+            names = " or ".join(sorted(getattr(it, "__name__", "a value") for it in self._classes))
+            raise ValueError(
+                f'expected {names}, written as in JSON, such as 12, 0.5, true, [1, 2] or "text"'
+            ) from None
+
+    def _read_empty(self) -> Any:
+        if self._allows_none:
+            return None
+        if self._is_text and self._takes_any_text:
+            return self._decode(b'""')
+        if self._is_optional:
+            return OMITTED
+        raise ValueError(
+            "the cell is empty, but its type has neither None nor a default; fill it in"
+        )
+
+    def _as_json(self, cell: Any) -> bytes:
+        if isinstance(cell, str):
+            if self._is_text and not self._takes_only_text:
+                return _BOOLEANS.get(cell.lower()) or cell.encode() or b"null"
+            return msgspec.json.encode(cell)
+        if isinstance(cell, msgspec.Raw):
+            return bytes(cell)
+        if isinstance(cell, Decimal) and not self._takes_only_text:
+            return str(cell).encode()
+        if isinstance(cell, bytes) and self._classes & {str, Any, object}:
+            raise ValueError("the file has bytes, which would arrive as Base64; store them as text")
+        return _encode(cell).encode()
+
+
+#: msgspec would turn a NaN into null.
+_encode: Final = json.JSONEncoder(default=json_scalar).encode
+
+
+def _classes_of(of: Any) -> Iterator[Any]:
+    """Yield the classes of a type's members. An enum or a `Literal` counts as its values."""
+    for member in union_members(of):
+        cls = class_in(member)
+        if cls is Literal or (isinstance(cls, type) and issubclass(cls, Enum)):
+            constants: Any = get_args(bare_type(member)) or cls
+            yield from (getattr(each, "value", each).__class__ for each in constants)
+        else:
+            yield validated_class(cls) or cls or NoneType
+
+
+def _is_text_in_json(cls: Any) -> bool:
+    return is_textual(cls) or cls in CONVERTERS or Digest in getattr(cls, "__mro__", ())
