@@ -82,7 +82,9 @@ nav:
       - how-to/index-records.md
       - how-to/upgrade-an-application.md
       - how-to/inspect-the-state.md
+      - how-to/import-and-export.md
       - reference/types.md
+      - reference/row-files.md
       - explanation/machine-or-state-machine.md
       - how-to/implement-state-machine.md
   - Build:
