@@ -31,7 +31,7 @@ from mosaik.client.node_backup import back_up_groups, find_omitted
 from mosaik.client.operator import Operator
 from mosaik.client.settings import Settings
 from mosaik.encoding.digest import short
-from mosaik.errors import MosaikError
+from mosaik.errors import GroupTerminated, MosaikError, OutcomeUnknown
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_sweep
 from mosaik.groups.status import GroupReport, SnapshotReport
@@ -260,7 +260,7 @@ async def upgrade(operator: Operator, as_json: bool) -> None:
     recorded = (await operator.status()).pending_changes
     display = asyncio.create_task(_show_progress(operator))
     try:
-        version = await operator.upgrade()
+        version = await _upgrade(operator)
     finally:
         display.cancel()
         await asyncio.wait([display])
@@ -268,6 +268,16 @@ async def upgrade(operator: Operator, as_json: bool) -> None:
     lines.append(f"machine version {version} is in force")
     lines += map(format_sweep, await _sweeps(operator))
     print_result({"machine_version": version, "recorded": recorded}, lines, as_json=as_json)
+
+
+async def _upgrade(operator: Operator) -> int:
+    """Follow an index build through a failover. A migration is not repeated: it may have ended the leader."""
+    try:
+        return await operator.upgrade()
+    except (GroupTerminated, OutcomeUnknown):
+        if (await operator.status()).pending_changes:
+            raise
+    return await operator.upgrade()
 
 
 async def _sweeps(operator: Operator) -> tuple[SweepReport, ...]:

@@ -12,6 +12,7 @@ from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._util.arrow import load_arrow
 from mosaik.admin.progress import ProgressCallback, ProgressTracker, warn
 from mosaik.errors import CodecError, ConfigError, StorageUnavailable
+from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.schema.model import StateSchema
 from mosaik.state.attributes import Attributes, unknown_attribute
 from mosaik.state.export.formats import WRITERS, Writer
@@ -73,7 +74,6 @@ def _draft_of(path: Path) -> Path:
 def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
     """Return the stored name of each attribute to export, by its name in the code."""
     declared = attributes.classes.schema.attributes
-    # Rows that the schema lacks are incomplete, such as those of an index that is being built.
     known = {
         label: name
         for label, name in attributes.names().items()
@@ -88,6 +88,8 @@ def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
             raise CodecError(f"the recorded schema has the invalid attribute {label!r:.100}")
         if name not in attributes.rows.heads and attributes.whole(name) is NoValue.DEFAULT:
             warn(f"{label} is left out: it still has its default, which only the code holds")
+        elif find_sweep(attributes.rows, own_key(SweepKind.INDEX, name)):
+            warn(f"the index {label} is left out: it is still being built")
         else:
             selected[label] = name
     return selected
