@@ -79,7 +79,7 @@ class UnknownFields:
     """The search for unknown fields in the values of one type.
 
     Fields with a `Since` after ``version`` count as unknown. `are_possible` is False if the decoder itself
-    refuses every unknown field.
+    refuses every unknown field. `closed` has the classes in a union for which it does so.
     """
 
     def __init__(self, root: inspect.Type, version: int = sys.maxsize) -> None:
@@ -88,6 +88,9 @@ class UnknownFields:
         self._fields: dict[int, list[inspect.Field]] = {}
         self._relevant = parts_leading_to(root, self._may_have_unknown)
         self.are_possible = bool(self._relevant)
+        records = [it for it in members_of(root) if isinstance(it, Record)]
+        searched = {class_of(it) for it in records if id(it) in self._relevant}
+        self.closed = frozenset(map(class_of, records)) - searched
 
     def _may_have_unknown(self, part: inspect.Type) -> bool:
         has_later = isinstance(part, Record) and len(self._known(part)) < len(part.fields)
@@ -548,9 +551,12 @@ class Codec(Generic[T]):
             raise FrameTooLarge(f"an encoded value exceeds the limit of {self.limit} bytes")
         try:
             values = list(map(self._decode, encoded))
-            if self._unknown is not None and not self._encode_to(values, encoded):
+            unknown = self._unknown
+            if unknown is None or unknown.closed.issuperset(map(type, values)):
+                return values
+            if not self._encode_to(values, encoded):
                 for value, each in zip(values, encoded, strict=True):
-                    self._require_known_fields(value, each, self._unknown)
+                    self._require_known_fields(value, each, unknown)
         except Exception as error:  # see `decode`
             raise CodecError(f"not a valid {self.of!r}: {error}") from error
         return values
@@ -577,6 +583,8 @@ class Codec(Generic[T]):
             return False
 
     def _require_known_fields(self, value: T, encoded: bytes, unknown: UnknownFields) -> None:
+        if type(value) in unknown.closed:
+            return
         # A value that encodes to the same bytes has lost nothing. That is the usual case, and much
         # faster to establish than a search.
         try:
