@@ -9,7 +9,7 @@ sorts such a set in another way, so `place_of` must go on refusing them.
 """
 
 import struct
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from math import floor, inf, isinf, isnan, nextafter
@@ -33,6 +33,10 @@ _SIMPLE: Final = (type(None), bool, int, float, str, bytes, UUID, date, Digest, 
 _TABLE_ONLY: Final = (datetime, Decimal)
 #: The most digits of a `Decimal` on each side of its point. `1E+999999` is short, but its place is not.
 _MAX_DIGITS: Final = 2000
+#: What precedes a small whole number, by its size in bytes.
+_STARTS: Final = [_NUMBER + (0x8000 + size).to_bytes(2) for size in range(9)]
+_FIRST_DAY: Final = datetime.min.replace(tzinfo=UTC)
+_DAY_MICROSECONDS: Final = 86_400_000_000
 
 
 class UnsupportedKey(TypeError):
@@ -56,8 +60,15 @@ def place_of(key: Any) -> bytes:
 
 
 def table_place_of(key: Any) -> bytes:
-    """Do `place_of` for the key of a `Table`."""
+    """Do `place_of` for the key of a `Table`. The commonest keys come first, for speed."""
     parts: Any = key
+    if type(key) is int and 0 <= key < 2**64:
+        size = (key.bit_length() + 7) // 8
+        return _STARTS[size] + key.to_bytes(size) + END
+    if type(key) is str and key.isascii():
+        return _TEXT + key.encode().replace(END, _ESCAPED) + END
+    if type(key) is datetime:
+        return _moment(key)
     if isinstance(key, tuple):
         return TUPLE + b"".join(map(table_place_of, parts)) + END
     if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
@@ -72,17 +83,21 @@ def stored_key(key: Any, place: bytes) -> Any:
     repeated hour for equal within their zone, and neither for equal to a time in another.
     """
     parts: Any = key
-    if _AWARE not in place or isinstance(key, Enum):
+    if type(key) in (str, int) or _AWARE[0] not in place or isinstance(key, Enum):
         return key
     if isinstance(key, datetime) and (offset := key.utcoffset()) is not None:
         return key if type(key.tzinfo) is timezone else key.replace(tzinfo=timezone(offset), fold=0)
     if isinstance(key, tuple):
-        fixed = tuple(stored_key(each, place) for each in parts)
+        fixed = tuple([stored_key(each, place) for each in parts])
         return parts if all(map(is_, fixed, parts)) else fixed
     return key
 
 
 def _moment(moment: datetime) -> bytes:
+    if moment.tzinfo is UTC and type(moment) is datetime:
+        return _AWARE + (
+            (moment - _FIRST_DAY) // timedelta.resolution + _DAY_MICROSECONDS
+        ).to_bytes(8)
     offset = moment.utcoffset()
     seconds = moment.hour * 3600 + moment.minute * 60 + moment.second
     elapsed = timedelta(moment.toordinal(), seconds, moment.microsecond) - (offset or timedelta())

@@ -11,11 +11,13 @@ a subclass or an extra attribute needs no special case.
 
 A value that needs more raises `Unplanned`, and the caller starts again with the stream's classes. That is a
 value that is nested deeply or holds one object twice and, for writing, one with a `defaultdict` or with
-fields to leave out or to add. It is also any value with a fault, so that one place words the errors.
+fields to add, or to leave out while they have their default. It is also any value with a fault, so that one
+place words the errors.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, timezone
 from itertools import islice
 from typing import Any, Final
 
@@ -29,6 +31,7 @@ from mosaik.state_machine.values.stream import (
     plain_shape,
     sorted_items,
     unset_defaults,
+    without_fields,
 )
 
 #: Each level takes one frame of the interpreter's stack.
@@ -47,6 +50,7 @@ class _WritePlan:
 
     shape: Shape
     has_identity: bool
+    retired: Names
     headers: dict[Names, tuple[bytes, bytes]]
 
 
@@ -61,13 +65,19 @@ class PlannedWriter:
         self._classes = classes
         self._name_header = name_header
         self._plans: dict[type, _WritePlan] = {}
+        #: The plans that have written a value of atoms. Trying any other would split each value twice.
+        self._flat_plans: dict[type, _WritePlan] = {}
+        self._utc = [
+            (count, *self._header(self._plan(cls), ()))
+            for cls, count in ((timezone, 1), (timedelta, 3))
+        ]
 
     def write_flat(self, value: Any) -> tuple[bytes, tuple[bytes], tuple[int, ...]] | None:
         """If a value has only atoms and a known header, pack the parts and then the header's name.
 
         Also return the header and, if the value has an identity, its `id`.
         """
-        if (plan := self._plans.get(value.__class__)) is None or plan.shape.is_unordered:
+        if (plan := self._flat_plans.get(value.__class__)) is None or plan.shape.is_unordered:
             return None
         try:
             names, parts = plan.shape.split(value)
@@ -99,16 +109,23 @@ class PlannedWriter:
                 raise Unplanned
             objects.add(id(value))
         names, parts = shape.split(value)
+        header, name = headers.get(names) or remember(headers, names, self._header(plan, names))
         if shape.is_unordered:
             parts = sorted_items(self._classes, parts)
-        header, name = headers.get(names) or remember(headers, names, self._header(cls, names))
+        elif plan.retired:
+            parts = without_fields(cls, names, parts, plan.retired)[1]
         if header in numbers:
             tokens.append((len(parts), numbers[header]))
         else:
             numbers[header] = len(numbers)
             tokens.append((len(parts), name))
+        if cls is datetime and value.tzinfo is UTC:
+            self._write_utc(parts, tokens, numbers)
+            return
         if ATOMS.issuperset(map(type, parts)):
             tokens += parts
+            if not depth and not plan.retired:
+                remember(self._flat_plans, cls, plan)
             return
         if depth == _MAX_DEPTH:
             raise Unplanned
@@ -121,17 +138,30 @@ class PlannedWriter:
                 check()
             self._write(part, written, check, depth + 1, at < keys)
 
+    def _write_utc(
+        self, parts: Sequence[Any], tokens: list[Any], numbers: dict[bytes, int]
+    ) -> None:
+        """Write the parts of a time in the usual zone, which is a `timezone` of a `timedelta` of zeros."""
+        text, _, fold = parts
+        tokens.append(text)
+        for count, header, name in self._utc:
+            tokens.append((count, numbers.get(header, name)))
+            numbers.setdefault(header, len(numbers))
+        tokens += 0, 0, 0, fold
+
     def _plan(self, cls: Any) -> _WritePlan:
         if (shape := plain_shape(self._classes, cls)) is None:
             raise Unplanned
-        plan = _WritePlan(shape, has_identity(cls), {})
+        plan = _WritePlan(shape, has_identity(cls), tuple(self._classes.omitted.get(cls, ())), {})
         remember(self._plans, cls, plan)
         return plan
 
-    def _header(self, cls: Any, names: Names) -> tuple[bytes, bytes]:
+    def _header(self, plan: _WritePlan, names: Names) -> tuple[bytes, bytes]:
+        cls = plan.shape.cls
         if not is_complete(cls, names):
             raise Unplanned
-        header = self._classes.header(cls, names)
+        kept = tuple(it for it in names if it not in plan.retired)
+        header = self._classes.header(cls, kept, plan.retired)
         return header, self._name_header(header)
 
 

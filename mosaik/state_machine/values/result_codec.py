@@ -34,6 +34,7 @@ from mosaik.encoding.records import fields_of
 from mosaik.errors import ERROR_RESULTS, ErrorResult
 from mosaik.state_machine.values.classes import Classes
 from mosaik.state_machine.values.copying import ancestry, declared_types, find_rejection, rebuild
+from mosaik.state_machine.values.plans import PlannedWriter, Unplanned
 from mosaik.state_machine.values.shapes import ATOMS, Names, Shape, UnsupportedValue
 from mosaik.state_machine.values.stream import Reader, Writer, flat_shape, pack, unpack
 
@@ -89,6 +90,8 @@ class ResultCodec:
         self._classes = Classes(
             declared, drop_factories=True, across_versions=across_versions, omits_since=omits_since
         )
+        #: It remembers headers, so it is replaced whenever the names of classes may change.
+        self._writer = PlannedWriter(self._classes, bytes)
         self._rejections: set[type[ErrorResult]] = set()
         #: The first token of each struct that is only its fields, and the class for each header.
         self._tokens: dict[type, tuple[int, bytes]] = {}
@@ -99,6 +102,7 @@ class ResultCodec:
     def retag(self, former: Mapping[str, str], written: Mapping[str, str]) -> None:
         """Name classes as the rows of a `Machine` do, and find none by its fields; see `Classes`."""
         self._classes.retag(former, written)
+        self._writer = PlannedWriter(self._classes, bytes)
         self._tokens, self._structs = {}, {}
         if self.fallback is not None:
             self.fallback.retag(former, written)
@@ -147,7 +151,10 @@ class ResultCodec:
         return "the result is too large"
 
     def _walk(self, result: Any) -> bytes:
-        tokens = [*chain.from_iterable(Writer(self._classes).tokens(result, "result"))]
+        try:
+            tokens = self._writer.write(result, lambda: None)[0]
+        except Unplanned:
+            tokens = [*chain.from_iterable(Writer(self._classes).tokens(result, "result"))]
         cls = result.__class__
         is_flat = result.__class__ not in ATOMS and ATOMS.issuperset(map(type, tokens[1:]))
         if _is_plain_struct(cls):
@@ -181,6 +188,7 @@ class ResultCodec:
     def _declare_rejection(self, cls: type[ErrorResult]) -> None:
         if cls not in self._rejections:
             self._classes.declare(declared_types(cls))
+            self._writer = PlannedWriter(self._classes, bytes)
             self._rejections.add(cls)
             if self.fallback is not None:
                 self.fallback._declare_rejection(cls)

@@ -22,6 +22,7 @@ from enum import Enum
 from functools import cached_property, lru_cache, partial
 from inspect import getattr_static, signature
 from itertools import chain, repeat
+from operator import attrgetter
 from typing import Any, Final, Generic
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -63,6 +64,9 @@ _IMMUTABLE_TYPE: Final = 1 << 8
 FIELDS_SET: Final = "__pydantic_fields_set__"
 EXTRA: Final = "__pydantic_extra__"
 PRIVATE: Final = "__pydantic_private__"
+#: The last parts of an ordinary model.
+_MODEL_SLOTS: Final = EXTRA, FIELDS_SET, PRIVATE
+_read_model_slots: Final = attrgetter(*_MODEL_SLOTS)
 #: The name of the one part of a path, an address or a URL. That of a secret is `SECRET`.
 TEXT: Final = "@text"
 #: Attributes that a library derives from the class or the fields.
@@ -110,7 +114,7 @@ class Shape:
         """Return a function that builds a value from parts that do not refer to it."""
         if self.is_mutable:
             return lambda parts: self.build(self.new(), names, parts)
-        return partial(self.build, None, names)
+        return tuple if self.cls is tuple else partial(self.build, None, names)
 
     def refill(self, value: Any, names: Names, parts: Sequence[Any]) -> None:
         """Replace the parts of a value that can change, or raise `UnsupportedValue`."""
@@ -150,6 +154,31 @@ class _Scalar(Shape):
     def builder(self, names: Names) -> Callable[[list[Any]], Any]:
         build = self._build
         return lambda parts: build(*parts)
+
+    def step(self, names: Names, parts: Sequence[Any], at: int) -> str:
+        return ""
+
+
+class _DateTime(Shape):
+    """A `datetime` has the parts of a `time`. `replace` would take several times as long as `combine`."""
+
+    is_scalar = True
+
+    def split(self, value: Any) -> Split:
+        return (), (datetime.combine(value, value.time()).isoformat(), value.tzinfo, value.fold)
+
+    def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
+        return self._build(parts)
+
+    def builder(self, names: Names) -> Callable[[list[Any]], Any]:
+        return self._build
+
+    @staticmethod
+    def _build(parts: Sequence[Any]) -> datetime:
+        text, zone, fold = parts
+        naive = datetime.fromisoformat(text)
+        moment = datetime.combine(naive, naive.time(), zone)
+        return moment.replace(fold=fold) if fold else moment
 
     def step(self, names: Names, parts: Sequence[Any], at: int) -> str:
         return ""
@@ -424,12 +453,26 @@ class _Object(Shape):
 
 
 class _Model(_Object):
+    """A Pydantic model. If it has just the usual slots, its dict is read and written as a whole."""
+
     def __init__(self, cls: Any) -> None:
         super().__init__(cls)
         # `__pydantic_extra__: dict[str, T] = Field(init=False)` hides a slot. The value is then in the dict.
         self._slots = {
             name: it for name, it in self._slots.items() if getattr_static(cls, name) is it
         }
+        self._has_usual_slots = (*self._slots,) == _MODEL_SLOTS
+        self._not_in_dict = self._derived.union(_MODEL_SLOTS)
+
+    def split(self, value: Any) -> Split:
+        state = value.__dict__
+        if not self._has_usual_slots or not self._not_in_dict.isdisjoint(state):
+            return super().split(value)
+        try:
+            extra, given, private = _read_model_slots(value)
+        except AttributeError:
+            return super().split(value)
+        return (*state, *_MODEL_SLOTS), (*state.values(), extra, tuple(sorted(given)), private)
 
     def build(self, empty: Any, names: Names, parts: Sequence[Any]) -> Any:
         model = super().build(empty, names, parts)
@@ -444,6 +487,24 @@ class _Model(_Object):
             elif private.default is not sys.modules["pydantic_core"].PydanticUndefined:
                 values[name] = deepcopy(private.default)
         return model
+
+    def builder(self, names: Names) -> Callable[[list[Any]], Any]:
+        cls, fields = self.cls, names[:-3]
+        is_usual = self._has_usual_slots and names[-3:] == _MODEL_SLOTS
+        if not is_usual or cls.__private_attributes__ or stored_names(cls):
+            return super().builder(names)
+        new, assign = object.__new__, object.__setattr__
+        set_extra, set_given, set_private = (it.__set__ for it in self._slots.values())
+
+        def build(parts: list[Any]) -> Any:
+            model = new(cls)
+            assign(model, "__dict__", dict(zip(fields, parts)))  # noqa: B905 - a keyword is slow
+            set_extra(model, parts[-3])
+            set_given(model, set(parts[-2]))
+            set_private(model, parts[-1])
+            return model
+
+        return build
 
 
 class _RenamedModel(_Model):
@@ -551,20 +612,12 @@ def _require_no_attributes(value: Any) -> None:
             )
 
 
-def _split_clock(value: Any) -> tuple[Any, ...]:
+def _split_time(value: time) -> tuple[Any, ...]:
     return value.replace(tzinfo=None).isoformat(), value.tzinfo, value.fold
 
 
-def _clock(cls: Any) -> Shape:
-    has_date = cls is datetime
-
-    def build(text: str, zone: Any, fold: int) -> Any:
-        naive = cls.fromisoformat(text)
-        if has_date and not fold:  # `replace` takes several times as long.
-            return cls.combine(naive, naive.time(), zone)
-        return naive.replace(tzinfo=zone, fold=fold)
-
-    return _Scalar(cls, _split_clock, build)
+def _build_time(text: str, zone: Any, fold: int) -> time:
+    return time.fromisoformat(text).replace(tzinfo=zone, fold=fold)
 
 
 def _split_zone(zone: ZoneInfo) -> tuple[str]:
@@ -588,8 +641,10 @@ _STANDARD: Final = (
     _Deque(deque),
     *map(_Set, (set, frozenset, StableSet, StableFrozenSet)),
     *map(_Dict, (dict, OrderedDict, defaultdict, Counter, Table)),
-    *map(_clock, (datetime, time)),
-    *(_Scalar(cls, _reduced) for cls in (timedelta, timezone, Decimal, msgspec.msgpack.Ext)),
+    _DateTime(datetime),
+    _Scalar(time, _split_time, _build_time),
+    *(_Scalar(cls, _reduced) for cls in (timedelta, Decimal, msgspec.msgpack.Ext)),
+    _Scalar(timezone, lambda it: it.__getinitargs__()),  # what `_reduced` gives, but faster
     *(_Scalar(cls, lambda it: (bytes(it),), cls.from_bytes) for cls in (Digest, PeerId)),
     *(_Scalar(cls, lambda it: (int(it),)) for cls in (Index, Term)),
     _Scalar(date, lambda it: (it.toordinal(),), date.fromordinal),

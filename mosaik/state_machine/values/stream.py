@@ -144,10 +144,20 @@ def _steps(stack: list[_Frame]) -> str:
 
 
 def plain_shape(classes: Classes, cls: Any) -> Shape | None:
-    """Return a class's shape if a `Writer` writes all parts of its values, and each as a value."""
+    """Return a class's shape if a `Writer` writes each part as a value, except for retired fields."""
     shape, later, _, _ = _describe(cls)
-    omits = (later and classes.omits_since) or cls in classes.omitted
+    has_pending = any(it is not ANY_VALUE for it in classes.omitted.get(cls, {}).values())
+    omits = (later and classes.omits_since) or has_pending
     return None if omits or issubclass(cls, defaultdict) else shape
+
+
+def without_fields(cls: Any, names: Names, parts: Sequence[Any], omitted: Names) -> Split:
+    """Return a record's parts as if its class lacked some fields."""
+    kept = {name: part for name, part in zip(names, parts, strict=True) if name not in omitted}
+    if FIELDS_SET in kept:  # As in a command, and as older code would have it.
+        unset = [*map(stored_names(cls).get, omitted, omitted)]
+        kept[FIELDS_SET] = tuple(it for it in kept[FIELDS_SET] if it not in unset)
+    return tuple(kept), [*kept.values()]
 
 
 def is_complete(cls: Any, names: Names) -> bool:
@@ -161,7 +171,7 @@ def flat_shape(classes: Classes, cls: Any) -> Shape | None:
     That holds only for a value whose parts have the names in a header that the writer has produced.
     """
     shape = plain_shape(classes, cls)
-    return None if shape is None or shape.is_unordered else shape
+    return None if shape is None or shape.is_unordered or cls in classes.omitted else shape
 
 
 def unset_defaults(classes: Classes, layout: Layout) -> dict[str, Any]:
@@ -266,11 +276,7 @@ class Writer:
             omitted = tuple(
                 it for it in later if it not in given or self._omit(given[it], later[it])
             )
-            if FIELDS_SET in given:  # As in a command, and as older code would have it.
-                unset = [*map(stored_names(shape.cls).get, omitted, omitted)]
-                given[FIELDS_SET] = tuple(it for it in given[FIELDS_SET] if it not in unset)
-            names = tuple(name for name in names if name not in omitted)
-            parts = [given[name] for name in names]
+            names, parts = without_fields(shape.cls, names, parts, omitted)
         if shape.is_unordered:
             parts = sorted_items(self._classes, parts)
         tokens.append((len(parts), self._number(self._classes.header(shape.cls, names, omitted))))

@@ -1,4 +1,4 @@
-"""Plans must give the bytes, the values and the errors of the general writer and reader."""
+"""Plans and templates must give the bytes, the values and the errors of the general writer and reader."""
 
 # pyright: reportPrivateUsage=false
 
@@ -18,10 +18,11 @@ import pytest
 
 from mosaik.errors import CodecError, TimeLimitExceeded
 from mosaik.machines.machine import cells
-from mosaik.state_machine.values import plans, shapes, stream
+from mosaik.state_machine.values import keys, plans, shapes, stream, templates
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
+from mosaik.state_machine.values.result_codec import ResultCodec
 from tests.planting import Change, edits
-from tests.state_machine.values import generative
+from tests.state_machine.values import generative, timed_records
 from tests.state_machine.values.everyday import Declared, Node, Plan, Point, Price, describe
 
 
@@ -80,11 +81,18 @@ def _not_flat(*_: object) -> None:
     return None
 
 
+def _split_as_time(_: object, value: Any) -> shapes.Split:
+    return shapes.STANDARD["time"].split(value)
+
+
 def _without_plans() -> AbstractContextManager[object]:
     stack = ExitStack()
     stack.enter_context(patch.object(plans.PlannedWriter, "write", _refuse))
     stack.enter_context(patch.object(cells, "read_planned", _refuse))
     stack.enter_context(patch.object(plans.PlannedWriter, "write_flat", _not_flat))
+    stack.enter_context(patch.object(templates.Templates, "read", _not_flat))
+    stack.enter_context(patch.object(shapes._Model, "split", shapes._Object.split))
+    stack.enter_context(patch.object(shapes._DateTime, "split", _split_as_time))
     return stack
 
 
@@ -99,7 +107,8 @@ def _agreed(run: Callable[[], Any]) -> Any:
 
     with _without_plans():
         expected = outcome()
-    is_same = outcome() == expected  # pytest would be slow to explain a difference.
+    # The second run uses what the first has learnt.
+    is_same = outcome() == outcome() == expected  # pytest would be slow to explain a difference.
     assert is_same, f"plans differ from {expected!r:.300}"
     return expected
 
@@ -166,6 +175,46 @@ def test_plans_agree_on_random_values_that_are_modified_in_place(seeds: int) -> 
             target = generative._child(random, value)
             is_shared = random.random() < 0.1
             generative._modify(random, target, value[0] if is_shared else generative._value(random))
+
+
+@pytest.mark.parametrize(
+    "omitted", [{}, {"note": ANY_VALUE}, {"note": ""}], ids=["all", "retired", "pending"]
+)
+def test_plans_agree_on_random_records_with_times(omitted: dict[str, Any]) -> None:
+    codec, random = Codec(*timed_records.TYPES), Random(1)
+    codec.classes.omitted.update(dict.fromkeys(timed_records.RECORDS, omitted) if omitted else {})
+    results = ResultCodec(timed_records.TYPES)
+    for _ in range(250):
+        value = timed_records.random_record(random)
+        outcome = codec.compare(value)
+        expected = describe(value).replace(", text=str('cached')", "")
+        assert omitted or "Moment" in outcome or outcome[0] == expected
+        _agreed(partial(results.encode, [value, timed_records.random_time(random)]))
+
+
+def test_models_from_one_template_need_no_walk_and_share_nothing_mutable() -> None:
+    codec = Codec(*timed_records.TYPES)
+    visit = timed_records.Visit(at=[datetime(2026, 1, 2, tzinfo=UTC)])
+    codec.compare(visit)
+    with patch.object(cells.CellCodec, "_read", None):
+        one, other = (codec.cells.decode(codec.write(visit)[0], bytes) for _ in range(2))
+    one.note = one.at.pop()
+    assert describe(other) == describe(visit)
+
+
+def test_result_has_the_name_that_its_class_got_since_the_last_one() -> None:
+    results = ResultCodec([Order])
+    assert b"Order" in results.encode([Order()])
+    results.retag({"Sale": "Order"}, {"Order": "Sale"})
+    assert b"Sale" in results.encode([Order()])
+
+
+def test_common_keys_of_a_table_have_the_places_of_the_general_path() -> None:
+    for key in 0, 1, 255, 256, -1, 2**64 - 1, 2**64, "", "a\0b", "\ud800":
+        assert keys.table_place_of(key) == keys.place_of(key)
+    for moment in map(timed_records.random_time, map(Random, range(30))):
+        general = timed_records.Moment.combine(moment, moment.timetz())
+        assert keys.table_place_of(moment) == keys.table_place_of(general)
 
 
 def test_plans_agree_on_values_of_changed_classes() -> None:
@@ -242,7 +291,22 @@ BUGS: Final[dict[str, Change]] = {
     ),
     "writing has no depth limit": edits(_write, "depth + 1", "0"),
     "a default of the class is not saved": edits(stream.is_complete, "return ", "return True or "),
-    "a retired field is saved": edits(stream.plain_shape, "if omits or", "if"),
+    "a retired field is saved": edits(_write, "elif plan.retired", "elif False"),
+    "a flat record keeps a retired field": edits(_write, " and not plan.retired", ""),
+    "a zone loses its name": edits(_write, "is UTC", "== UTC"),
+    "a time loses its fold": edits(plans.PlannedWriter._write_utc, "0, fold", "0, 0"),
+    "a model forgets which fields it was given": edits(
+        templates._template_of, "(read(at))", "(read(at)[:0] if name == FIELDS_SET else read(at))"
+    ),
+    "a template reads another structure": edits(
+        templates.Templates.read,
+        "structure_of(tokens))",
+        "structure_of(tokens)), [*family.templates.values()][0]",
+    ),
+    "a template takes an empty list for an atom": edits(
+        templates.Templates.read, "list in map(type, parts)", "False"
+    ),
+    "a pending field is lost": edits(stream.plain_shape, "if omits or", "if"),
     "an added field is not filled": edits(plans.read_plan, "layout.is_direct and ", ""),
     "a recorded private default is ignored": edits(plans.read_plan, " and not layout.private", ""),
     "reading has no depth limit": edits(plans._read_parts, "depth + 1", "0"),
@@ -256,6 +320,8 @@ def compare_all() -> None:
     test_plans_agree_on_unusual_values()
     test_plans_agree_on_a_value_deeper_than_the_stack()
     test_plans_agree_on_values_of_changed_classes()
+    test_plans_agree_on_random_records_with_times({})
+    test_plans_agree_on_random_records_with_times({"note": ANY_VALUE})
 
 
 @pytest.mark.slow

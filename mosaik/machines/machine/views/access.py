@@ -67,14 +67,17 @@ class Access:
                 return header
         return find_header(self.rows, name)
 
-    def decode(self, cell: Cell, where: str, shared: bool) -> Any:
-        """Return a cell's value. With `shared`, an immutable one may be that of other readers."""
+    def decode(self, cell: Cell, where: str, shared: bool, among: int = 1) -> Any:
+        """Return a cell's value. With `shared`, an immutable one may be that of other readers.
+
+        `among` is that of `CellCodec.decode`.
+        """
         if type(cell) is not bytes:
             return cell
         if shared and (value := self.codec.immutable.get(cell)) is not None:
             return value
         try:
-            return self.codec.decode(cell, self.header, shared)
+            return self.codec.decode(cell, self.header, shared, among)
         except (CodecError, LookupError, TypeError, ValueError) as error:
             raise CodecError(f"{where} cannot be read: {error}") from error
 

@@ -145,7 +145,7 @@ class ContainerView:
         elements.access.check()
         if (row := elements.rows.get(place)) is None:
             return None
-        if MEMBER in place:
+        if MEMBER[0] in place:
             require_same_key(elements.key(row[0]), key)
         return place
 

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
+from itertools import islice
 from typing import Any
 
 import pytest
@@ -257,8 +258,21 @@ def test_decoded_values_are_cached_within_a_limit(monkeypatch: pytest.MonkeyPatc
     replicas.changes(lambda it: it.b.update({key: Price(key) for key in range(100)}))
     first = replicas.read(lambda it: it.b[0])
     assert replicas.read(lambda it: it.b[0]) is first
-    assert replicas.read(lambda it: it.b)[99] == Price(99)
+    assert replicas.read(lambda it: [it.b[key] for key in range(100)])[99] == Price(99)
     assert replicas.read(lambda it: it.b[0]) is not first
+
+
+def test_scan_of_more_than_the_cache_holds_caches_only_what_is_soon_read_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(cells, "_CACHE_BYTES", 5000)
+    replicas = filled()
+    replicas.changes(lambda it: it.b.update({key: Price(key) for key in range(100)}))
+    cached = replicas.read(lambda it: it.b[50])
+    for _ in range(2):
+        assert replicas.read(lambda it: it.b)[50] is cached
+    pages = [replicas.read(lambda it: [*islice(it.b.values(), 5)]) for _ in range(3)]
+    assert pages[0][4] is not pages[1][4] is pages[2][4]
 
 
 def test_attribute_that_a_thread_reads_during_a_command_is_one_state(

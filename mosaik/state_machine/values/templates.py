@@ -1,0 +1,139 @@
+"""Read a small value without a walk, if one of the same structure has been read before.
+
+Theory of operation
+-------------------
+A Pydantic model, or a record with a time, is not flat. But most rows of a table differ only in their atoms. A
+*template* has the other tokens, which are the *structure*, and the steps that build a value from its atoms.
+Each step replaces some adjacent parts by the value that has them, innermost values first.
+
+The steps call the same builders as `read_planned`, in the same order, so a template gives the same value.
+Two immutable parts rarely differ: a `timezone`, and the names of the fields that a model was given. Their
+atoms count as structure, and each is built only once, as a *constant*.
+
+Templates whose structures are at the same positions form a *family*, in which one lookup finds the right one.
+Each member of an enum, for example, has a header of its own, and so gives its record another structure.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timezone
+from itertools import count
+from operator import itemgetter
+from typing import Any, Final
+
+from mosaik.errors import CodecError
+from mosaik.state_machine.values.plans import ReadPlan
+from mosaik.state_machine.values.shapes import FIELDS_SET
+from mosaik.state_machine.values.stream import pack
+
+#: These limit the size of a template, and how many families are tried for a value.
+_MAX_TOKENS: Final = 128
+_MAX_BYTES: Final = 4096
+_MAX_FAMILIES: Final = 4
+#: No template is ever evicted, because making one takes longer than several walks.
+_MAX_TEMPLATES: Final = 1024
+
+_Build = Callable[[list[Any]], Any]
+
+
+@dataclass(frozen=True, slots=True)
+class _Template:
+    constants: list[Any]
+    #: Picks the innermost parts from the tokens, followed by the constants.
+    parts_of: Callable[[list[Any]], Any]
+    steps: list[tuple[slice, _Build]]
+    build: _Build
+    plans: list[ReadPlan]
+
+
+@dataclass(frozen=True, slots=True)
+class _Family:
+    positions: list[int]
+    structure_of: Callable[[list[Any]], Any]
+    #: By their packed structures.
+    templates: dict[bytes, _Template]
+
+
+class Templates:
+    """The templates for the values of one machine. Several threads may use it."""
+
+    def __init__(self) -> None:
+        #: By the number of tokens, and the name of the first header.
+        self._known: dict[tuple[int, bytes], list[_Family]] = {}
+        self._count = 0
+
+    def read(self, tokens: list[Any]) -> tuple[Any, list[ReadPlan]] | None:
+        """Do `read_planned`. Return None if no template fits, or the value has a fault."""
+        try:
+            for family in self._known.get((len(tokens), tokens[0][1]), ()):
+                template = family.templates.get(pack(family.structure_of(tokens)))
+                if template is None:
+                    continue
+                parts = [*template.parts_of(tokens + template.constants)]
+                # An empty container or a reference is one token, as an atom is.
+                if list in map(type, parts):
+                    continue
+                for span, build in template.steps:
+                    parts[span] = (build(parts[span]),)
+                return template.build(parts), template.plans
+        except (CodecError, LookupError, TypeError, ValueError):
+            pass
+        return None
+
+    def learn(self, tokens: list[Any], plans: list[ReadPlan]) -> None:
+        """Add a template, if there is room, for tokens that `read_planned` has read with these plans."""
+        if len(tokens) > _MAX_TOKENS or not plans or self._count >= _MAX_TEMPLATES:
+            return
+        families = self._known.setdefault((len(tokens), tokens[0][1]), [])
+        if len(families) >= _MAX_FAMILIES or len(pack(tokens)) > _MAX_BYTES:
+            return
+        positions, template = _template_of(tokens, plans)
+        family = next((it for it in families if it.positions == positions), None)
+        if family is None:
+            family = _Family(positions, _picker(positions), {})
+            families.append(family)
+        family.templates[pack(family.structure_of(tokens))] = template
+        self._count += 1
+
+
+def _template_of(tokens: list[Any], plans: list[ReadPlan]) -> tuple[list[int], _Template]:
+    """Return the positions of a value's structure, and its template."""
+    picked: list[int] = []
+    constants: list[Any] = []
+    steps: list[tuple[slice, _Build]] = []
+    new_plans = iter(plans)
+    plan_at: dict[int, ReadPlan] = {
+        at: plans[token[1]] if type(token[1]) is int else next(new_plans)
+        for at, token in enumerate(tokens)
+        if token.__class__ is list
+    }
+    remaining = count()
+
+    def read(at: int) -> Any:
+        if at not in plan_at:
+            return tokens[at]
+        return plan_at[at].build([read(next(remaining)) for _ in range(tokens[at][0])])
+
+    def add(at: int, position: int, name: str) -> None:
+        """Add the value that starts at a token. It will have this position among the parts."""
+        if (plan := plan_at.get(at)) is None:
+            picked.append(at)
+        elif at and plan.layout.shape.cls is (tuple if name == FIELDS_SET else timezone):
+            picked.append(len(tokens) + len(constants))
+            constants.append(read(at))
+        else:
+            size, names = tokens[at][0], iter(plan.layout.names)
+            for number in range(size):
+                add(next(remaining), position + number, next(names, ""))
+            steps.append((slice(position, position + size), plan.build))
+
+    add(next(remaining), 0, "")
+    positions = sorted({*range(len(tokens))}.difference(picked))
+    return positions, _Template(constants, _picker(picked), steps[:-1], plans[0].build, plans)
+
+
+def _picker(positions: list[int]) -> Callable[[list[Any]], Any]:
+    """Return an `itemgetter` that gives a sequence even for less than two positions."""
+    if len(positions) > 1:
+        return itemgetter(*positions)
+    return lambda tokens: [tokens[at] for at in positions]
