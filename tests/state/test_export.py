@@ -15,6 +15,8 @@ import pytest
 
 from mosaik import ConfigError, IndexOf, Machine, StoredAs, Table, command
 from mosaik.errors import CodecError
+from mosaik.machines.machine.sweeps.planning import start_sweeps
+from mosaik.machines.machine.sweeps.store import Sweep, SweepKind
 from mosaik.state import State, StateReader
 from mosaik.state.export import table
 from tests.client.member import member
@@ -130,11 +132,10 @@ async def test_columns_follow_the_values_without_a_typed_record(
     assert types("orders").items() > {("_key", "BIGINT"), ("price", "DECIMAL(38,3)")}
 
 
-async def test_rows_that_the_schema_lacks_are_not_exported(
-    reader: StateReader, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_unfinished_index_is_not_exported(reader: StateReader) -> None:
     state = filled(reader)
-    monkeypatch.delitem(state._attributes.classes.schema.attributes, "by_who")
+    rows = state._attributes.rows
+    rows.apply(start_sweeps(rows, [Sweep(SweepKind.INDEX, "by_who", "orders", 1)], 0))
     assert Path("out/by_who.csv") not in state.export("out", format="csv")
 
 

@@ -73,12 +73,7 @@ def _draft_of(path: Path) -> Path:
 
 def _select(attributes: Attributes, wanted: Sequence[str]) -> dict[str, str]:
     """Return the stored name of each attribute to export, by its name in the code."""
-    declared = attributes.classes.schema.attributes
-    known = {
-        label: name
-        for label, name in attributes.names().items()
-        if name in declared or not attributes.is_typed
-    }
+    known = attributes.names()
     selected: dict[str, str] = {}
     for given in wanted or known:
         if (name := known.get(given, given)) not in known.values():

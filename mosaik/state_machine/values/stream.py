@@ -448,12 +448,11 @@ class Reader:
         """Return a record's parts as its class has them now."""
         shape, classes = layout.shape, self._classes
         saved = zip(layout.names, parts, strict=True)
+        if layout.skipped:
+            saved = zip(
+                *without_fields(shape.cls, layout.names, parts, layout.skipped), strict=True
+            )
         given = {name: part for name, part in saved if name not in layout.removed}
-        for name in layout.skipped:
-            given.pop(name, None)
-            if FIELDS_SET in given:
-                stored = stored_names(shape.cls).get(name, name)
-                given[FIELDS_SET] = tuple(it for it in given[FIELDS_SET] if it != stored)
         for field in layout.added if given.get(EXTRA) else ():
             if field.stored_name in given[EXTRA] and field.name not in given:
                 given[EXTRA] = dict(given[EXTRA])  # Another record may share it.
