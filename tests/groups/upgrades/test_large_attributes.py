@@ -14,6 +14,7 @@ from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import planning
 from mosaik.machines.machine.views.elements import Elements
+from mosaik.state.attributes import Attributes
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades import test_additions as group
 from tests.groups.upgrades.releases import (
@@ -71,6 +72,37 @@ def test_retired_value_that_was_stored_as_an_extra_field_is_deleted() -> None:
     for each in FAX, RETIRED:
         harness.restart(release(each, MODEL))
     assert not secrets_in(harness)
+
+
+@pytest.mark.parametrize("kind", [(), (MODEL,)])
+def test_state_tools_hide_a_retired_value_before_it_is_deleted(kind: tuple[Edit, ...]) -> None:
+    harness: Any = filled(FAX, field("phone: str = 'kept'"), *kind)
+    retired = field("old: Annotated[str, StoredAs('fax'), Retired()] = ''")
+    renamed = field("fax: Annotated[str, StoredAs('phone')] = 'kept'")
+    record_without_sweeping(harness, release(retired, renamed, *kind))
+    attributes = Attributes(harness._runner.rows, harness._record)
+    *_, (_, _, cell) = attributes.elements("orders")
+    assert attributes.decoder("orders")(cell).fields == {"cents": ROWS - 1, "fax": "kept"}
+
+
+def test_move_of_an_attribute_is_refused_until_its_retired_values_are_deleted() -> None:
+    archive = attribute("archive: dict[str, Order] = {}")
+    harness, move = filled(FAX, archive), "self.archive, self.orders = self.orders, {}"
+    record_without_sweeping(harness, release(RETIRED, archive))
+    with pytest.raises(VersionNotInForce, match=r"moves Shop\.orders.*Try again later"):
+        run(harness, move)
+    harness.run_backfills()
+    run(harness, move)
+    assert not secrets_in(harness)
+
+
+def test_backfill_waits_for_the_index_of_its_own_release() -> None:
+    harness, start = filled(FAX), migration("self.context.start(Shop.each(), key='k')")
+    reading = backfill("row.fax += self.by[row.cents]")
+    harness.restart(release(FAX, UNIQUE, version(2), reading, start))
+    harness.upgrade()
+    harness.run_backfills()
+    assert all(it.fax == f"secret{key}" for key, it in harness.machine.orders.items())
 
 
 def checked(harness: Any, new: Any) -> Any:
@@ -191,6 +223,19 @@ async def test_commands_go_on_while_the_leader_checks_the_rows(
     await group.run(node, "del self.orders['7']")
     await node.group.upgrade()
     assert not (await node.group.inspect()).pending_changes
+
+
+async def test_error_in_the_check_fails_the_upgrade_and_not_the_leader(nodes: Nodes) -> None:
+    tag = "class Plan", "@dataclass(frozen=True)\nclass Tag:\n    size: int\n\nclass Plan"
+    tags = FAX, tag, field("tags: dict[Tag, int] | None = None")
+    plain = attribute("by: Annotated[Table[tuple[int, str], str], IndexOf('orders', 'cents')]")
+    node = await filled_node(nodes, *tags, plain)
+    await group.run(node, "self.orders['5'].tags = {Tag(0): 1}")
+    faulty = "size: int", "size: int\n    def __hash__(self): return 1 // self.size"
+    await node.restart(release(*tags, UNIQUE, faulty)())
+    with pytest.raises(VersionNotInForce, match="ZeroDivisionError"):
+        await node.group.upgrade()
+    await group.run(node, "self.limit = 3")
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

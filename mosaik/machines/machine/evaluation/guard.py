@@ -12,6 +12,7 @@ from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.rows.collection import Row
 from mosaik.machines.machine.rows.store import DEFINE, MOVE, PUT, Change
+from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, own_key
 from mosaik.machines.machine.views.access import Access
 from mosaik.schema.model import Field
 
@@ -70,6 +71,11 @@ class SchemaGuard:
             elif operation == PUT:
                 yield name, heads.get(name) or rows.heads[name], (rest[1], rest[2])
             for new, old in name.items() if operation == MOVE else ():
+                if find_sweep(rows, own_key(SweepKind.DELETION, old)) is not None:
+                    raise AdditionNotInForce(
+                        f"not applied: it moves {self._attributes[old].where}, in which retired values "
+                        "are being deleted. Try again later; `mosaik status` shows the progress"
+                    )
                 heads[new] = head = rows.heads[old]
                 yield new, head, None
                 leaves = rows.collections[old].scan() if self._added.concerns(new, rows) else ()

@@ -17,7 +17,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from mosaik.errors import CodecError, DuplicateKey
+from mosaik.errors import CodecError
 from mosaik.machines.machine.checks.difference import Difference
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.definition import Definition
@@ -73,7 +73,7 @@ class RowCheck:
             for wide in ([self._old.stored] if is_typed(old) else [self._old.stored, None])
         ]
         self._checked = Rows()
-        self._misfit: RowDoesNotFit | DuplicateKey | None = None
+        self._error: Exception | None = None
         self.done = self.total = 0
 
     def start(self, rows: Rows) -> Iterator[None]:
@@ -85,7 +85,14 @@ class RowCheck:
         sources = [each.definition.source for each in indexes]
         self.total = sum(rows.collections[name].count for name in names + sources)
         searches = [self._find_duplicate(rows, each) for each in indexes]
-        return chain(*searches, self._check_fork(rows, names, stale))
+        return self._until_error(chain(*searches, self._check_fork(rows, names, stale)))
+
+    def _until_error(self, steps: Iterator[None]) -> Iterator[None]:
+        """Leave any error to `finish`, where it fails the record and not the leader."""
+        try:
+            yield from steps
+        except Exception as error:  # noqa: BLE001 - decoding a row may run the application's code
+            self._error = error
 
     def _narrowed_indexes(self, rows: Rows) -> Iterator[DeclaredIndex]:
         """Yield the large indexes that the record replaces with unique ones, unless `migrate` comes first."""
@@ -109,8 +116,7 @@ class RowCheck:
                 self.done += 1
                 if entry := entry_of(index, source.key(key), access.decode(cell, name, False)):
                     if (place := place_in(index, entry)) in holders:
-                        self._misfit = duplicate_error(index, holders[place], entry)
-                        return
+                        raise duplicate_error(index, holders[place], entry)
                     holders[place] = entry[1]
 
     def _check_fork(self, rows: Rows, names: list[str], stale: StaleHeaders) -> Iterator[None]:
@@ -124,10 +130,9 @@ class RowCheck:
                         rows.apply([(DROP, name)])
                         break
                     self.done += 1
-            except RowDoesNotFit as misfit:
+            except RowDoesNotFit:
                 if new.version == old.version:
-                    self._misfit = misfit
-                    return
+                    raise
                 rows.apply([(DROP, name)])  # `migrate` may yet convert the row.
         rows.apply([(DROP, name) for name in rows.heads.keys() - names])
         self._checked = rows
@@ -137,8 +142,8 @@ class RowCheck:
 
         Raise `RowDoesNotFit` if a row of one does not fit. `check` may raise to end the search.
         """
-        if self._misfit is not None:
-            raise self._misfit
+        if self._error is not None:
+            raise self._error
         stale = self._stale_headers(rows)
         fitting = [name for name in self._large(rows) if self._fits(name, rows, stale, check)]
         attributes = self._new.stored.attributes.items()

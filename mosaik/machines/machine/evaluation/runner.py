@@ -467,7 +467,7 @@ class Runner:
             raise
         except BaseException as error:  # noqa: BLE001 - as in `run`
             draft.rows.apply(changes := part.after_error(draft.rows, error, context.time_ms))
-            if part.can_shrink:
+            if part.is_passing(draft.rows, error):
                 return _succeeded(None, changes)
             failure = self.results.encode(self.site_of(error, context).mark(_failure(error)))
             effects = CommandEffects(CommandStatus.FAILED, failure, changes)

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from mosaik.errors import ConfigError, DuplicateKey
+from mosaik.errors import AdditionNotInForce, ConfigError, DuplicateKey
 from mosaik.machines.machine.declarations.schedule import (
     Timer,
     TimerChanges,
@@ -25,7 +25,13 @@ from mosaik.machines.machine.indexes.keeper import IndexScope, built_mark
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.rows.collection import Cell, Collection, identity_of
 from mosaik.machines.machine.rows.store import COPY_KEYS, DEFINE, PUT, SORTED, Change, Rows
-from mosaik.machines.machine.sweeps.store import FIRST_LIMIT, KEYS_PREFIX, Sweep, SweepKind
+from mosaik.machines.machine.sweeps.store import (
+    FIRST_LIMIT,
+    KEYS_PREFIX,
+    Sweep,
+    SweepKind,
+    sweeps_in,
+)
 from mosaik.machines.machine.views.access import Access
 from mosaik.machines.machine.views.elements import Elements
 from mosaik.state_machine.protocol.calls import preview
@@ -155,6 +161,7 @@ class Slice:
         sweep = replace(sweep, done=done, total=max(done, sweep.total), fault="")
         timer = self.timer._replace(due_ms=now_ms + PERIOD_MS)
         if not self._is_last:
+            timer = timer._replace(due_ms=now_ms + self._shared_period_ms(rows))
             sweep = replace(sweep, cursor=self._cursor, end=self._end, limit=self._next_limit())
             staged.stage(timer.key, timer, sweep)
         elif sweep.then:
@@ -164,21 +171,28 @@ class Slice:
             staged.stage(timer.key, None)
         return staged.changes()
 
+    def _shared_period_ms(self, rows: Rows) -> int:
+        """Timers fire in order, so any other would wait for a slice of each sweep that is overdue."""
+        used = min((time.perf_counter() - self._started) / self._pace.seconds, 1)
+        return int(PERIOD_MS * max(used * len(_running_kinds(rows)), 1))
+
     def _next_limit(self) -> int:
         """Saving may cost more than the visits, so go by the time of the whole slice."""
         seconds = max(time.perf_counter() - self._started, 1e-6)
         fitting = max(self._count, 1) * self._pace.seconds / seconds
         return int(min(2 * self.sweep.limit, max(fitting, FIRST_LIMIT), _MAX_LIMIT))
 
-    @property
-    def can_shrink(self) -> bool:
-        """True if an error may be that of a later row than the first, or of their number."""
-        return self._count > 1
+    def is_passing(self, rows: Rows, error: BaseException) -> bool:
+        """Return True if an error may go away with fewer rows, or once an index is built."""
+        may_need_index = self.sweep.kind is SweepKind.BACKFILL and isinstance(
+            error, AdditionNotInForce
+        )
+        return self._count > 1 or (may_need_index and SweepKind.INDEX in _running_kinds(rows))
 
     def after_error(self, rows: Rows, error: BaseException, now_ms: int) -> list[Change]:
         """Return the changes that repeat this slice: at once with fewer rows, or later as a failure."""
         timer, sweep = self.timer, replace(self.sweep, limit=max(self._count // 2, 1))
-        if self.can_shrink:
+        if self.is_passing(rows, error):
             staged = TimerChanges(rows)
             staged.stage(timer.key, timer._replace(due_ms=now_ms + PERIOD_MS), sweep)
             return staged.changes()
@@ -190,12 +204,21 @@ class Slice:
         if isinstance(error, DuplicateKey) and self.sweep.kind is SweepKind.INDEX:
             keys = " and ".join(map(preview, error.keys))
             return f"it is unique, but the rows {keys} have the same value"
+        if isinstance(error, AdditionNotInForce) and not error.is_retired:
+            return (
+                "it needs something that is not in force yet. If the release that adds it waits for "
+                "this work, run the previous one until that has ended"
+            )
         name, raised = self.sweep.source, f"it raised {type(error).__name__:.100}"
         if self._place is None or name not in rows.collections:
             return raised
         access = Access(rows, self._workspace.codec, lambda: None, is_query=False)
         where = self._workspace.attributes[name].where
         return f"{raised} at {describe_row(access, name, where, self._place)}"
+
+
+def _running_kinds(rows: Rows) -> list[SweepKind]:
+    return [sweep.kind for _, sweep in sweeps_in(rows) if not sweep.fault]
 
 
 def _key_changes(name: str, origin: str | None, source: Collection) -> list[Change]:

@@ -12,7 +12,7 @@ from mosaik.machines.machine.declarations.schedule import timers_and_sequels
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import planning, store
-from mosaik.machines.machine.sweeps.slices import Slice
+from mosaik.machines.machine.sweeps.slices import PERIOD_MS, Slice
 from mosaik.testing import MachineHarness
 from tests.groups.upgrades.releases import (
     Edit,
@@ -240,6 +240,31 @@ def test_migration_cannot_start_a_backfill_and_retire_a_field() -> None:
     harness.restart(release(RETIRED_FAX, COPY_FAX, migration(START), version(2)))
     with pytest.raises(ConfigError, match=r"Order\.fax is retired.* before the backfill each"):
         harness.upgrade()
+
+
+def test_backfill_that_needs_the_release_which_waits_for_it_names_the_way_out() -> None:
+    harness = filled(COUNT)
+    run(harness, START)
+    later = release(FAX, version(2), backfill("row.fax = 1"))
+    harness.restart(later)
+    with pytest.raises(VersionNotInForce):
+        harness.upgrade()
+    ((_, sweep),) = store.sweeps_in(harness.machine._mosaik_runner.rows)
+    assert "run the previous one" in sweep.fault
+    harness.restart(release(COUNT))
+    harness.run_backfills()
+    harness.restart(later)
+    harness.upgrade()
+    assert read(harness, CENTS) == "'11111'"
+
+
+def test_many_backfills_share_the_time_of_one() -> None:
+    harness = filled(COUNT, CONTAINERS["Table"])
+    harness.machine._mosaik_runner.pace.seconds = 1e-12  # Each slice uses all its time.
+    run(harness, "for it in '1234': self.context.start(Shop.each(), key=it)")
+    harness.advance(0.001)
+    timers = harness.machine._mosaik_runner.timers()
+    assert [it.due_ms - harness.time_ms for it in timers] == [4 * PERIOD_MS] * 4
 
 
 _once = test_row_that_stays_is_visited_once_whatever_commands_do
