@@ -1,6 +1,7 @@
 """Compute the index entry of a record, and report a duplicate in a unique index."""
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 
 from mosaik.errors import DuplicateKey
@@ -43,17 +44,28 @@ def _cannot_hold(index: DeclaredIndex, key: Any, error: Exception) -> TypeError:
 
 
 def is_same(one: Any, other: Any) -> bool:
-    """Compare entries, or their parts, exactly.
+    """Compare entries, or tuples within them, exactly.
 
     Equality is not enough: an enum member may equal its value, and both times of a repeated hour are equal.
     """
-    if one is other:
-        return True
-    if (cls := one.__class__) is not other.__class__:
-        return False
-    if cls is tuple:
-        return len(one) == len(other) and all(map(is_same, one, other))
-    return (cls is str or cls is int or repr(one) == repr(other)) and bool(one == other)
+    if one is None or other is None or len(one) != len(other):
+        return one is other
+    for at, old in enumerate(one):
+        if (new := other[at]) is old:
+            continue
+        if (cls := old.__class__) is not new.__class__:
+            return False
+        if cls is str or cls is int:
+            is_equal = old == new
+        elif cls is tuple:
+            is_equal = is_same(old, new)
+        elif cls is datetime and old.tzinfo is new.tzinfo:
+            is_equal = old == new and old.fold == new.fold
+        else:
+            is_equal = repr(old) == repr(new) and old == new
+        if not is_equal:
+            return False
+    return True
 
 
 def duplicate_error(index: DeclaredIndex, holder: Any, entry: IndexEntry) -> DuplicateKey:

@@ -40,6 +40,8 @@ from mosaik.state_machine.protocol.calls import preview
 SLICE_SECONDS: Final = 0.015
 PERIOD_MS: Final = 25
 _MAX_LIMIT: Final = 4096
+#: A slice that takes this many times as long as planned ends early.
+_OVERRUN: Final = 3
 #: The limit for the copies of keys, unless there is only one.
 _MAX_KEY_BYTES: Final = 128 << 20
 
@@ -66,6 +68,7 @@ class Slice:
         self._workspace = workspace
         self._pace = pace
         self._started = time.perf_counter()
+        self._cpu_started = time.thread_time()
         self._cursor: Any = sweep.cursor
         self._end: Any = sweep.end
         self._count = 0
@@ -80,7 +83,7 @@ class Slice:
             if self._end is not None and row[0] > self._end:
                 break
             if self._count == 1:  # The first row also pays for loading the attributes.
-                deadline = time.perf_counter() + self._pace.seconds
+                deadline = time.perf_counter() + _OVERRUN * self._pace.seconds
             if self._count >= limit or time.perf_counter() > deadline:
                 return
             self._cursor = self._place = row[0]
@@ -177,8 +180,11 @@ class Slice:
         return int(PERIOD_MS * max(used * len(_running_kinds(rows)), 1))
 
     def _next_limit(self) -> int:
-        """Saving may cost more than the visits, so go by the time of the whole slice."""
-        seconds = max(time.perf_counter() - self._started, 1e-6)
+        """Saving may cost more than the visits, so go by the time of the whole slice.
+
+        That is CPU time. On a busy host, slices would otherwise shrink until their commits cost the most.
+        """
+        seconds = max(time.thread_time() - self._cpu_started, 1e-6)
         fitting = max(self._count, 1) * self._pace.seconds / seconds
         return int(min(2 * self.sweep.limit, max(fitting, FIRST_LIMIT), _MAX_LIMIT))
 
