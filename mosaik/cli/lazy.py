@@ -1,7 +1,10 @@
 """Command groups that import a command only when it runs, to keep ``--help`` fast."""
 
+import gc
+import sys
 from collections.abc import Mapping
 from importlib import import_module
+from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 import click
@@ -15,6 +18,21 @@ class LazyCommand(NamedTuple):
 
     import_path: str
     summary: str
+
+
+def _import_frozen(name: str) -> ModuleType:
+    """Import a module, and hide it from the garbage collector.
+
+    That would scan the new classes and functions in vain, during the import and again at the exit.
+    """
+    if name in sys.modules or not gc.isenabled():
+        return import_module(name)
+    gc.disable()
+    try:
+        return import_module(name)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 class LazyGroup(click.Group):
@@ -31,7 +49,7 @@ class LazyGroup(click.Group):
         if cmd_name not in self._lazy:
             return None
         module, _, name = self._lazy[cmd_name].import_path.partition(":")
-        command = getattr(import_module(module), name)
+        command = getattr(_import_frozen(module), name)
         assert isinstance(command, click.Command)
         return command
 
