@@ -219,7 +219,7 @@ from mosaik.machines import Counter, NoOp
 from mosaik.storage import Storage
 
 def f(groups: Groups, key: GroupKey, numbers: Storage[None]) -> None:
-    {line}
+    {lines}
 """
 
 GOOD = [
@@ -240,17 +240,17 @@ BAD = [
 @pytest.mark.slow
 def test_type_checker_accepts_only_valid_builder_chains(tmp_path: Path) -> None:
     pytest.importorskip("mypy")
-    paths: list[Path] = []
-    for number, line in enumerate([*GOOD, *BAD]):
-        paths.append(tmp_path / f"program_{number}.py")
-        paths[-1].write_text(PROGRAM.format(line=line))
+    program = PROGRAM.format(lines="\n    ".join([*GOOD, *BAD]))
+    path = tmp_path / "chains.py"
+    path.write_text(program)
+    # With the project's strict settings, mypy finds the library in the cache of `make check`.
+    command = [sys.executable, "-m", "mypy", str(path)]
     root = Path(__file__).parents[2]
-    command = [sys.executable, "-m", "mypy", "--strict", "--config-file", "/dev/null"]
-    command += ["--cache-dir", str(tmp_path / "cache"), *map(str, paths)]
     done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
     assert done.returncode == 1, done.stdout + done.stderr
-    wrong = {path for path in paths if f"{path.name}:" in done.stdout}
-    assert wrong == set(paths[len(GOOD) :]), done.stdout
+    lines = enumerate(program.splitlines(), 1)
+    wrong = [line.strip() for number, line in lines if f"chains.py:{number}: error" in done.stdout]
+    assert wrong == BAD, done.stdout
 
 
 class Echo(StateMachine[int, None, int]):

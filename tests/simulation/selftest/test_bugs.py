@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.simulation import Property, Simulation
+from tests.simulation import Property, Scenario, Simulation
 from tests.simulation.bugs import BUGS, SimulatedBug
 from tests.simulation.bugs.search import (
     detecting_seed,
@@ -18,6 +18,15 @@ from tests.simulation.runner import scenario_for_seed
 from tests.simulation.selftest.test_coordination import COORDINATION_SEEDS
 from tests.simulation.selftest.test_machine import MACHINE_SEEDS
 from tests.simulation.selftest.test_seeds import PARTS, SEEDS
+
+_passed: list[tuple[int, Scenario]] = []
+
+
+def require_pass(seed: int, chosen: Scenario) -> None:
+    """Run the correct code, but only once for all the bugs that the same run detects."""
+    if (seed, chosen) not in _passed:
+        Simulation(seed, chosen).run()
+        _passed.append((seed, chosen))
 
 
 @pytest.mark.slow
@@ -35,7 +44,7 @@ def test_planted_bug_is_detected(bug: SimulatedBug) -> None:
         covered = MACHINE_SEEDS
     unmodified = scenario_for_seed(seed, coordination=bug.coordination, machine=bug.machine)
     if scenario(bug, seed) != unmodified or seed >= covered:
-        Simulation(seed, scenario(bug, seed)).run()
+        require_pass(seed, scenario(bug, seed))
 
 
 def test_recorded_seeds_belong_to_planted_bugs() -> None:

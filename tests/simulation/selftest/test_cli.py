@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,13 +18,12 @@ import pytest
 from mosaik.cli import output
 from mosaik.groups.results import Pending
 from mosaik.groups.runtime.requests.reads import ReadQueue, run_query
-from tests.simulation import Property, run_seed
+from tests.simulation import Property, Scenario, run_seed
 from tests.simulation.cli import main
+from tests.simulation.runner import scenario_for_seed
 from tests.simulation.world.scratch import SCRATCH
 
 Capsys = pytest.CaptureFixture[str]
-#: Simulations take long on a slow machine.
-
 Run = Callable[..., tuple[int, str, str]]
 
 
@@ -37,6 +37,16 @@ def run(capsys: Capsys) -> Run:
     return run
 
 
+def short_scenario(seed: int, **kind: bool) -> Scenario:
+    return replace(scenario_for_seed(seed, **kind), seconds=3.0, min_commands=10, min_faults=1)
+
+
+@pytest.fixture
+def short_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests of the report. `test_seeds` runs the same seeds at their full length."""
+    monkeypatch.setattr("tests.simulation.cli.scenario_for_seed", short_scenario)
+
+
 @pytest.mark.slow
 def test_single_seed_prints_hash_and_counters(run: Run) -> None:
     status, out, _ = run("--seed", "3")
@@ -48,6 +58,7 @@ def test_single_seed_prints_hash_and_counters(run: Run) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("short_seeds")
 def test_single_seed_has_same_hash_with_json_and_trace(run: Run) -> None:
     status, out, _ = run("--seed", "3", "--json")
     result = json.loads(out)
@@ -59,6 +70,7 @@ def test_single_seed_has_same_hash_with_json_and_trace(run: Run) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("short_seeds")
 def test_report_is_independent_of_worker_count(run: Run) -> None:
     reports: list[dict[str, Any]] = []
     for workers in ("1", "2"):
@@ -117,6 +129,7 @@ def test_violation_is_shrunk_and_replayable(run: Run, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("short_seeds")
 def test_seeds_option_of_one_prints_multi_seed_report(run: Run) -> None:
     status, out, _ = run("--seeds", "1", "--seed", "3", "--workers", "1", "--json")
     assert status == 0

@@ -37,7 +37,7 @@ def test_run_seed_reports_unexpected_exception_as_violation() -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Simulation, "_has_reached_minimums", raises)
-        result = run_seed(2)
+        result = run_seed(2, replace(scenario_for_seed(2), seconds=1.0))
     assert "the scheduler is stuck" in result.violation
     assert result.seed == 2
 
