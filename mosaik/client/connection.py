@@ -201,6 +201,16 @@ class _HandshakeQueue:
         self._turns = asyncio.Semaphore(_MAX_HANDSHAKES)
         #: The loop's time by which the next handshake should have ended.
         self.next_due = 0.0
+        self._clients = 0
+
+    def __enter__(self) -> None:
+        self._clients += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._clients -= 1
+        if not self._clients:
+            # The traceback of a failed dial may keep this queue until the next garbage collection.
+            self.next_due = 0.0
 
     @asynccontextmanager
     async def turn(self, deferral: Callable[[], float]) -> AsyncGenerator[None]:
@@ -223,7 +233,7 @@ def patience_with(address: str) -> float:
     """Return the seconds for which an address still counts as answering this event loop's clients."""
     loop = asyncio.get_running_loop()
     queue = _queues.get((loop, address))
-    return 0.0 if queue is None else queue.next_due - loop.time()
+    return 0.0 if queue is None else max(queue.next_due - loop.time(), 0.0)
 
 
 async def connect(
@@ -243,10 +253,11 @@ async def connect(
         WrongKey, GroupMismatch, InvalidTicket, PermissionDenied: One side refused the other.
     """
     queue = _queues.setdefault((asyncio.get_running_loop(), address), _HandshakeQueue())
-    async with queue.turn(deferral):
-        link, welcome, expires = await authenticate(
-            transport, address, credentials, PROTOCOL, answer_codec, met
-        )
+    with queue:
+        async with queue.turn(deferral):
+            link, welcome, expires = await authenticate(
+                transport, address, credentials, PROTOCOL, answer_codec, met
+            )
     differences = Differences()
     try:
         if credentials.machine is not None:

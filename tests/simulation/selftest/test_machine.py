@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import shlex
 from dataclasses import replace
@@ -27,6 +28,18 @@ def test_correct_code_passes_seeds_with_a_machine() -> None:
         summary.add(run_seed(seed, scenario_for_seed(seed, machine=True)))
     assert summary.passed, "\n".join(summary.lines())
     assert [name for name in frequent if not summary.counts[name]] == []
+
+
+@pytest.mark.slow
+def test_run_with_clients_does_not_depend_on_the_garbage_collector() -> None:
+    drawn = scenario_for_seed(1, machine=True)
+    scenario = replace(drawn, seconds=6.0, min_commands=0, min_faults=0)
+    collected = run_seed(1, scenario)
+    gc.disable()
+    try:
+        assert run_seed(1, scenario).hash == collected.hash
+    finally:
+        gc.enable()
 
 
 @pytest.mark.slow
