@@ -384,7 +384,7 @@ def test_status_names_the_timer_that_holds_up_a_removal() -> None:
 @pytest.mark.slow
 def test_value_for_a_retired_part_gets_an_http_status_that_asks_for_no_retry() -> None:
     with rollout(MARKED) as group:
-        for caller in (*group.nodes, group.client(MARKED)):
+        for caller in (group.nodes[0], group.nodes[1], group.client(MARKED)):
             (refused,) = group.execute(caller, MARKED.put("x", pager="1"))
             assert http_error(refused).status == 422
 

@@ -24,7 +24,7 @@ from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from weakref import WeakSet
 
 from msgspec.structs import replace
@@ -855,7 +855,7 @@ def _too_large(size: int, room: int) -> CodecError:
 
 def _failure(error: BaseException) -> CommandFailed:
     if isinstance(error, AdditionNotInForce) and error.is_retired:
-        return detach(error)
+        return cast("CommandFailed", detach(error))
     for cls in (TimeLimitExceeded, AdditionNotInForce):
         if isinstance(error, cls):
             return cls(text_of(error))
