@@ -17,7 +17,15 @@ from mosaik.primitives import machine_record
 from mosaik.primitives.machine_record import MachineRecord, machine_record_codec
 from mosaik.schema.recorded import revision_of
 from mosaik.testing import MachineHarness
-from tests.groups.upgrades.releases import Edit, attribute, field, method, release, version
+from tests.groups.upgrades.releases import (
+    Edit,
+    attribute,
+    field,
+    method,
+    migration,
+    release,
+    version,
+)
 from tests.groups.upgrades.support import Node, Nodes
 from tests.planting import Change, edits, skips
 from tests.waiting import until
@@ -311,3 +319,32 @@ async def test_addition_that_is_too_large_for_the_log_leaves_the_group_running(
     with pytest.raises(VersionNotInForce, match="too large"):
         await node.group.upgrade()
     await run(node, "self.limit += 1")
+
+
+async def test_new_attribute_that_a_migration_only_reads_can_be_removed(nodes: Nodes) -> None:
+    (node,) = await nodes.form(OLD())
+    await run(node, "pass")
+    added = attribute("sold: int = 3"), attribute("notes: dict[str, str] = {}")
+    await node.restart(release(version(2), *added, migration("self.sold, self.notes"))())
+    assert await node.group.upgrade() == 2
+    await node.restart(release(version(2))())
+    assert await read(node, "self.limit") == "10"
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+async def test_migration_runs_with_the_defaults_that_come_into_force(
+    nodes: Nodes, is_used: bool
+) -> None:
+    (node,) = await nodes.form(OLD())
+    await run(node, "self.orders['a'] = Order(1)")
+    abandoned = release(field("it: int = 1"), attribute("it: int = 1"))
+    await node.restart(abandoned(), auto_upgrade=False)
+    await run(node, "self.it, self.orders" if is_used else "pass")
+    migrate = migration("self.limit = self.orders['a'].it; self.it = 1")
+    corrected = release(version(2), field("it: int = 2"), attribute("it: int = 2"), migrate)
+    await node.restart(corrected(), auto_upgrade=True)
+    assert await node.group.upgrade() == 2
+    default = 1 if is_used else 2
+    assert await read(node, "self.it, self.limit, self.orders['a'].it") == str(
+        (1, default, default)
+    )

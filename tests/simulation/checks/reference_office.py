@@ -240,7 +240,8 @@ class ReferenceOffice:
 
     def _migrate(self, entry: Entry[Any], run: Run) -> None:
         self._defaults.on_hook(run.contents.release.additions & ~self._in_force)
-        expected = _as_read(self._state, self._defaults.recorded, run.contents.release)
+        defaults = self._defaults.recorded | defaults_of(newest_record([entry]))
+        expected = _as_read(self._state, defaults, run.contents.release)
         self._require_seen(entry, run.contents, expected)
         rows = {(run.token + each) % ARCHIVE_KEYS: run.token for each in range(MIGRATED_ROWS)}
         archive = dict(self._state.archive) | rows

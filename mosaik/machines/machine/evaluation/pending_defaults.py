@@ -61,6 +61,22 @@ def marks_by_attribute(schema: RowSchema) -> dict[str, set[str]]:
     return {name: each for name, each in marks.items() if each}
 
 
+def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
+    """Return the defaults that are in force or have a mark. The next record carries no other over."""
+    unused = {
+        each.key
+        for each in schema.fields()
+        if not each.is_in_force and field_mark(each.field.stored_name) not in rows.heads
+    }
+    attributes = {
+        name: default
+        for name, default in defaults.attributes.items()
+        if name in schema.stored.attributes or attribute_mark(name) in rows.heads
+    }
+    fields = {key: default for key, default in defaults.fields.items() if key not in unused}
+    return defaults._replace(attributes=attributes, fields=fields)
+
+
 def require_uncontradicted(defaults: Defaults, rows: Rows) -> None:
     """Raise `RowDoesNotFit` if the rows may depend on a default that this code does not allow."""
     if refusal := describe_refusals([*defaults.refusals(rows.heads).values()]):

@@ -42,7 +42,7 @@ from mosaik.errors import (
     TimeLimitExceeded,
 )
 from mosaik.machines.machine.cells import HEADERS, is_own_cell
-from mosaik.machines.machine.declarations.defaults import OF_CODE
+from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.machine.declarations.row_schema import RowSchema
@@ -80,6 +80,7 @@ from mosaik.machines.machine.evaluation.parts import split_effects
 from mosaik.machines.machine.evaluation.pending_defaults import (
     ARGUMENTS_MARK,
     clear_marks,
+    drop_unused,
     require_uncontradicted,
     set_marks,
 )
@@ -635,7 +636,21 @@ class Runner:
         """Return the check of the large attributes that must precede a record, if there is one."""
         if not needs_row_check(self.definition, rows, self.record, record):
             return None
-        return RowCheck(self.definition, self._defaults, self.record, record)
+        return RowCheck(self.definition, self._defaults_before(record, rows), self.record, record)
+
+    def _defaults_before(self, record: MachineRecord, rows: Rows) -> Defaults:
+        """Return the defaults for the work that precedes a record.
+
+        What that work leaves out of the rows is read under the record, so additions get its defaults.
+        """
+        if record == self.record:
+            return self._defaults
+        old = self.schema or self.definition.row_schema(self.record)
+        # A leader of mosaik 0.11 sets no marks.
+        kept = drop_unused(self._defaults, old, rows) if is_typed(self.record) else self._defaults
+        new = read_defaults(self.definition.state, self.definition.row_schema(record)).attributes
+        added = {name: each for name, each in new.items() if name not in old.stored.attributes}
+        return kept._replace(attributes={**added, **kept.attributes})
 
     def prepare(
         self, draft: Draft, context: ApplyContext, record: MachineRecord, budget: Budget
@@ -679,7 +694,8 @@ class Runner:
         may_index = read_record(record).schema is not None or not self.is_replica
         in_force = new.stored.attributes if may_index else {}
         indexed = {name: each for name, each in final.indexes.items() if name in in_force}
-        transition = Transition(state, old, self._defaults, draft.rows, add, budget.check)
+        defaults = self._defaults_before(record, draft.rows)
+        transition = Transition(state, old, defaults, draft.rows, add, budget.check)
         # A group's first migration may run under the record of another member's code.
         is_foreign = (
             record.version == self.record.version
@@ -690,7 +706,7 @@ class Runner:
         def migrating(retired_by: int, drops: int) -> Workspace:
             own = old.with_marks(version, definition.marked_schema(version, retired_by))
             schema = old if is_foreign else own
-            return Workspace(state, schema, self._defaults, drops, checks_writes=True)
+            return Workspace(state, schema, defaults, drops, checks_writes=True)
 
         if structure_of(record) != structure_of(self.record):
             require_uncontradicted(self._defaults, draft.rows)
