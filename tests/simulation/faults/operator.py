@@ -186,6 +186,8 @@ class Operator:
         cluster = self._world.ledger.cluster(cluster_id)
         if cluster.abandoned_for is not None:
             return  # A committed `ABANDON` entry ends every membership, without a new configuration.
+        if cluster.dead:
+            return  # So does a rejected proposal. `DEAD_PROPOSAL` checks that it never bootstraps.
         committed = cluster.committed
         latest = next((each for each in reversed(committed) if each.kind is EntryKind.CONFIG), None)
         self._world.require(
@@ -239,6 +241,9 @@ class Operator:
     def add_joiner(self, record: Callable[[], None]) -> None:
         """Start a new node, unless the scenario's limit has been reached."""
         scenario = self._world.scenario
+        is_bootstrapped = any(each.bootstrapped for each in self._world.ledger.clusters.values())
+        if not is_bootstrapped and len(self._world.nodes) + 1 >= 2 * scenario.initial_voters:
+            return  # `bootstrap_expect` prevents a second cluster only if it is a majority of the nodes.
         if self._joiners < scenario.joiners:
             record()
             self._joiners += 1

@@ -22,6 +22,8 @@ __all__ = ["RunContext"]
 _SLICE_SECONDS: Final = 0.25
 #: With read leases, the virtual seconds for which faults have their full rate.
 _DENSE_FAULT_SECONDS: Final = 25.0
+#: The same for a `Machine` without them.
+_DENSE_MACHINE_FAULT_SECONDS: Final = 100.0
 
 
 class RunContext:
@@ -71,10 +73,12 @@ class RunContext:
     def draw_fault_delay(self, mean_seconds: float) -> float:
         """Return the time until the next fault or deployment.
 
-        With read leases, leaders may fall faster than they can wait one out. Faults therefore become
+        With read leases, leaders may fall faster than they can wait one out. The releases of a `Machine`
+        may restart them faster than they can send a snapshot. Faults therefore become
         rarer in a run that takes long to reach its minimum of commands.
         """
-        overrun = self.now / _DENSE_FAULT_SECONDS if self.scenario.leases else 1.0
+        is_late = self.scenario.machine and self.now > _DENSE_MACHINE_FAULT_SECONDS
+        overrun = self.now / _DENSE_FAULT_SECONDS if self.scenario.leases or is_late else 1.0
         return self.rng.expovariate(1 / mean_seconds) * max(1.0, overrun)
 
     def office(self, cluster_id: bytes) -> ReferenceOffice:
