@@ -120,6 +120,7 @@ nav:
           - how-to/use-the-dashboard.md
       - Keep the data:
           - how-to/manage-snapshots.md
+          - how-to/keep-rows-on-disk.md
           - how-to/back-up-and-move.md
           - how-to/repair-a-store.md
           - how-to/recover-from-quorum-loss.md

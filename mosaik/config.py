@@ -48,6 +48,9 @@ _LISTS: Final = {*_ADDRESSES, "allowed_hosts", "issuer_keys", "previous_encrypti
 _GROUP_SECTION: Final = re.compile(rf"groups\.(?!{DEFAULT_GROUP}$)[a-z0-9_-]+")
 _NO_KEY: Final = "[groups.{0}] has no key_file; create one with `mosaik key generate {0}.key`"
 _BACKSLASH_REMEDY: Final = "put a path with backslashes in single quotes, or use forward slashes"
+#: The default and the lowest value of `[storage] row_memory`, in bytes.
+DEFAULT_ROW_MEMORY: Final = 64 << 20
+MIN_ROW_MEMORY: Final = 64 << 10
 _Positive = Annotated[int, msgspec.Meta(ge=1)]
 
 
@@ -72,6 +75,8 @@ class StorageSection(msgspec.Struct, frozen=True, kw_only=True):
     url: str | None = None
     encryption_key_file: str | None = None
     previous_encryption_key_files: tuple[str, ...] = ()
+    rows: Literal["memory", "file"] = "memory"
+    row_memory: Annotated[int, msgspec.Meta(ge=MIN_ROW_MEMORY)] = DEFAULT_ROW_MEMORY
 
     def key_files(self) -> tuple[str, ...]:
         """Return the files of the encryption keys, the current one first."""

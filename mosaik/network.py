@@ -252,10 +252,12 @@ class Network:
         running = self._started()
         if running.groups is None:
             from mosaik.groups import Groups
+            from mosaik.groups.runtime.machine.row_storage import RowStorage
 
             node = _GroupsNode(self, running, self._handlers, self._encryption_keys)
+            rows = RowStorage(self.config.storage.rows, self.config.storage.row_memory)
             running.groups = Groups(
-                node, running.configured_validators, self.config.clients, running.roster
+                node, running.configured_validators, self.config.clients, running.roster, rows
             )
         return running.groups
 

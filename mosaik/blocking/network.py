@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Self, TypeVar, overload
 
 from mosaik import network as aio
 from mosaik._system.gevent import has_gevent
@@ -150,6 +150,12 @@ class _Stage(Handle[S_co]):
     def with_snapshots(self, policy: SnapshotPolicy | None) -> Self:
         """Return a new stage with this snapshot policy, or without snapshots."""
         return self._next(unwrap(self).with_snapshots(policy))
+
+    def with_row_storage(
+        self, rows: Literal["memory", "file"], *, memory: int | None = None
+    ) -> Self:
+        """Return a new stage that keeps a `Machine`'s rows in memory, or beyond some bytes in a file."""
+        return self._next(unwrap(self).with_row_storage(rows, memory=memory))
 
     def require_ticket(self, validator: TicketValidator) -> Self:
         """Return a new stage that admits only peers with a ticket which ``validator`` accepts."""

@@ -7,8 +7,8 @@ groups.with_key(key)                 KeyStage
       .join()                        Group
 ```
 
-`with_consensus_config`, `with_snapshots` and `require_ticket` may be called at any stage. The storage
-comes after the state machine because it is typed by the machine's command type.
+`with_consensus_config`, `with_snapshots`, `with_row_storage` and `require_ticket` may be called at any stage.
+The storage comes after the state machine because it is typed by the machine's command type.
 
 Stages are immutable. Every step returns a new stage, so one stage can be the base of several
 groups.
@@ -18,14 +18,16 @@ from __future__ import annotations
 
 from copy import copy
 from inspect import isasyncgenfunction, iscoroutinefunction
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, NoReturn, Protocol, Self, TypeVar
 
+from mosaik.config import MIN_ROW_MEMORY
 from mosaik.encoding.declared_types import require_encodable, require_round_trip
 from mosaik.errors import CodecError, ConfigError
 from mosaik.groups.config import ConsensusConfig, GroupConfig
 from mosaik.groups.group import Group
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.state_machine.noop import NoOp
 from mosaik.state_machine.protocol.state_machine import StateMachine
@@ -49,6 +51,7 @@ class Joiner(Protocol):
         machine: StateMachine[C, Q, R],
         storage: StorageChoice,
         policy: SnapshotPolicy | None = None,
+        rows: RowStorage | None = None,
     ) -> Group[C, Q, R]: ...
 
 
@@ -68,11 +71,13 @@ class _Stage:
         key: GroupKey,
         consensus: ConsensusConfig,
         auth: tuple[TicketValidator, ...],
+        rows: RowStorage,
     ) -> None:
         self._joiner = joiner
         self._key = key
         self._consensus = consensus
         self._auth = auth
+        self._rows = rows
         self._policy: SnapshotPolicy | None = None
 
     def with_consensus_config(self, config: ConsensusConfig) -> Self:
@@ -106,6 +111,30 @@ class _Stage:
             raise ConfigError(f"with_snapshots takes a SnapshotPolicy or None, not {policy!r}")
         stage = copy(self)
         stage._policy = policy or SnapshotPolicy(enabled=False)
+        return stage
+
+    def with_row_storage(
+        self, rows: Literal["memory", "file"], *, memory: int | None = None
+    ) -> Self:
+        """Return a new stage that sets where this node keeps the rows of a `Machine`. Members may differ.
+
+        Args:
+            rows: With ``"file"``, the rows that were not used lately are in a file in the data directory.
+                It has no effect on another kind of state machine, or if the log is not durable.
+            memory: The bytes of rows that then stay in memory, at least 65,536. The default is the node's
+                ``[storage] row_memory``.
+
+        Raises:
+            ConfigError: An argument has another value.
+        """
+        if rows not in ("memory", "file"):
+            raise ConfigError(f'with_row_storage takes "memory" or "file", not {rows!r}')
+        if memory is not None and (type(memory) is not int or memory < MIN_ROW_MEMORY):
+            raise ConfigError(
+                f"the memory for rows is {memory!r}; give it in bytes, at least {MIN_ROW_MEMORY}"
+            )
+        stage = copy(self)
+        stage._rows = RowStorage(rows, memory or self._rows.memory)
         return stage
 
     def require_ticket(self, validator: TicketValidator) -> Self:
@@ -192,7 +221,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
     def __init__(
         self, base: _Stage, machine: StateMachine[C, Q, R], storage: StorageChoice
     ) -> None:
-        super().__init__(base._joiner, base._key, base._consensus, base._auth)
+        super().__init__(base._joiner, base._key, base._consensus, base._auth, base._rows)
         self._policy = base._policy
         self._machine = machine
         self._storage = storage
@@ -205,7 +234,7 @@ class _Joinable(_Stage, Generic[C, Q, R]):
         there, as the cause of `GroupTerminated`.
 
         If the group is already running on this node, the call returns another handle to it, and
-        this stage's machine instance and snapshot policy are not used.
+        this stage's machine instance, snapshot policy and row storage are not used.
 
         Returns:
             The handle. Close it with `Group.close`, or use it in ``async with``.
@@ -229,7 +258,9 @@ class _Joinable(_Stage, Generic[C, Q, R]):
                 require(declared)
             except CodecError as error:
                 raise CodecError(f"the {role} type of {type(machine).__name__}: {error}") from error
-        return self._joiner.join(self._config(machine), machine, self._storage, self._policy)
+        return self._joiner.join(
+            self._config(machine), machine, self._storage, self._policy, self._rows
+        )
 
 
 class MachineStage(_Joinable[C, Q, R]):

@@ -30,6 +30,7 @@ from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_groups
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
+from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.groups.spreading import LeaderSpreader
 from mosaik.groups.status.roster import Roster
@@ -60,6 +61,7 @@ class Groups:
         auth: The ticket validators of the node's configuration. They apply to every group.
         clients: The node's limits for clients.
         roster: Lists the groups for the node's status.
+        rows: Where the node's configuration keeps the rows of a `Machine`.
     """
 
     def __init__(
@@ -68,7 +70,9 @@ class Groups:
         auth: Sequence[TicketValidator] = (),
         clients: ClientsSection | None = None,
         roster: Roster | None = None,
+        rows: RowStorage | None = None,
     ) -> None:
+        self._rows = rows or RowStorage()
         self._roster = roster or Roster()
         self._node = node
         self._auth = tuple(auth)
@@ -101,7 +105,7 @@ class Groups:
                 "GroupKey.generate(), from_secret(), from_passphrase() or from_file()"
             )
         configured = ConsensusConfig.from_mapping(self._node.consensus)
-        return KeyStage(self, key, configured, self._auth)
+        return KeyStage(self, key, configured, self._auth, self._rows)
 
     def join(
         self,
@@ -109,6 +113,7 @@ class Groups:
         machine: StateMachine[C, Q, R],
         storage: StorageChoice,
         policy: SnapshotPolicy | None = None,
+        rows: RowStorage | None = None,
     ) -> Group[C, Q, R]:
         """Return a handle to a group, and start the group if it is not running.
 
@@ -142,6 +147,7 @@ class Groups:
                 machine,
                 storage,
                 policy,
+                rows or self._rows,
                 self._peering,
                 after,
                 self._on_ended,

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from mosaik._system.memory import memory_limit, resident_bytes
 from mosaik._version import __version__
 from mosaik.discovery import Discovery
 from mosaik.groups.bonds.statuses import PeerStatuses
@@ -62,6 +63,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
         activity: The sum over all groups that have run on the node.
         refused: The sum of `GroupReport.refused` over those groups.
         loop_delay: How late the event loop ran a timer that is due ten times per second.
+        memory_bytes: The resident size of the process, or None if the system is not Linux.
+        memory_limit: The bytes of memory that the machine or its container allows it, or None if unknown.
     """
 
     peer: str
@@ -78,6 +81,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     activity: ActivityReport = ActivityReport()
     refused: Mapping[str, int] = {}
     loop_delay: Histogram = Histogram()
+    memory_bytes: int | None = None
+    memory_limit: int | None = None
 
 
 class Monitor:
@@ -237,6 +242,8 @@ class Monitor:
             activity=totals.activity,
             refused=dict(totals.refused),
             loop_delay=self._delays.report(),
+            memory_bytes=resident_bytes(),
+            memory_limit=memory_limit(),
         )
         return self._last
 

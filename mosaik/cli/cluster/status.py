@@ -30,6 +30,7 @@ from mosaik.groups.status.problems import BACKGROUND_PROBLEMS
 _WATCH_INTERVAL: Final = 1.0
 #: Seconds between two checks of ``--wait``.
 _WAIT_INTERVAL: Final = 0.25
+_MIB: Final = 1 << 20
 
 
 @click.command()
@@ -141,6 +142,7 @@ def _lines(report: GroupReport) -> list[str]:
     return [
         f"group {report.group[:10]} ({machine}): {health}",
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
+        *_format_rows(report),
         *_format_tasks(report),
         *map(format_sweep, report.sweeps),
         "",
@@ -159,6 +161,13 @@ def format_sweep(sweep: SweepReport) -> str:
     return printable(
         f"{describe_sweep(sweep)} {state} at {share}: {sweep.done:,} of {sweep.total:,} rows"
     )
+
+
+def _format_rows(report: GroupReport) -> list[str]:
+    memory, file = report.row_memory_bytes or 0, report.row_file_bytes
+    if file is None:
+        return [f"rows: {memory / _MIB:,.1f} MiB in memory"] if memory >= _MIB else []
+    return [f"rows: {memory / _MIB:,.1f} MiB in memory, {file / _MIB:,.1f} MiB on disk"]
 
 
 def _format_tasks(report: GroupReport) -> list[str]:

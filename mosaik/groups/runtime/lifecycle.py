@@ -70,6 +70,7 @@ from mosaik.groups.runtime.log.repair import discard_covered, repair
 from mosaik.groups.runtime.log.repair_fetch import RepairFetcher
 from mosaik.groups.runtime.log.storage_choice import StorageChoice
 from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.machine.versions.code import require_stored_record
 from mosaik.groups.runtime.machine.versions.unpinned import refuse_unpinned
 from mosaik.groups.runtime.old_data import refuse_old_data
@@ -87,6 +88,7 @@ from mosaik.groups.runtime.snapshots.resume import (
     may_be_durable,
     read_last_applied,
 )
+from mosaik.groups.runtime.snapshots.row_files import RowFiles, choose_directory
 from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
@@ -131,6 +133,7 @@ class RunningGroup:
         machine: StateMachine[Any, Any, Any],
         storage: StorageChoice,
         policy: SnapshotPolicy,
+        row_storage: RowStorage,
         peering: Peering,
         after: asyncio.Task[None] | None,
         on_ended: Callable[[RunningGroup], None],
@@ -141,6 +144,9 @@ class RunningGroup:
         self.machine = machine
         self.storage = storage
         self.policy = policy
+        self._row_storage = row_storage
+        self.row_files: RowFiles | None = None
+        """Set at the start, if the rows of a `Machine` are kept in a file."""
         #: The snapshots, once the log has been opened. None if the node has no snapshot store.
         self._archive: SnapshotArchive | None = None
         self.handles: Final = HandleCount()
@@ -344,6 +350,7 @@ class RunningGroup:
             applied, metadata = self.host.applier.last_id, self.host.applier.metadata(b"")
             recovered = replace(opened.recovered, applied=applied, applied_metadata=metadata)
             await self._resume_machine(opened)
+            await self._start_row_files(opened)
             self.is_volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
             rng = random.Random(os.urandom(32))  # noqa: S311 - only for timer jitter
@@ -441,6 +448,23 @@ class RunningGroup:
         elif not self.stopping.is_set():
             message = "%s: rebuilding the state machine, which has applied index %d, because %s"
             log.warning(message, self.config, last.index, found)
+
+    async def _start_row_files(self, opened: OpenedLog) -> None:
+        paging, chosen = self.host.kind.paging, self._row_storage
+        if paging is None or self._served or self.row_files is not None:
+            return
+        if root := await choose_directory(self.port, chosen, self.node.data_dir, opened):
+            self.row_files = RowFiles(
+                self.port,
+                self.host,
+                self.snapshots,
+                opened,
+                paging=paging,
+                root=root,
+                memory=chosen.memory,
+                reopen=self.release_store,
+            )
+            await self.row_files.start(opened)
 
     def _open_archive(self, opened: OpenedLog) -> SnapshotArchive | None:
         if self._archive is None:
@@ -563,6 +587,8 @@ class RunningGroup:
         await self.guard.stop()
         await self.retired_keys.save()
         await self._rescue_state()
+        if self.row_files is not None:
+            await self.row_files.close(delete=self._log_deleted)
         if self.storage.ends_with_group and not self._log_deleted:
             await self._delete_snapshots()  # The log is gone, and no later join would delete them.
         if self._archive is not None and self.policy.store is None:

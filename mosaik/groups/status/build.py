@@ -64,6 +64,7 @@ def build_report(running: RunningGroup) -> GroupReport:
     size = StateSize() if applier.is_suspended else internals_of(machine).measure()
     pending_changes, pending_reason = describe_pending(running, view)
     tasks = task_health(running)
+    paging = None if applier.is_suspended else running.host.kind.paging
     report = GroupReport(
         group=running.config.group_id.hex(),
         peer=running.node.peer.hex(),
@@ -111,6 +112,8 @@ def build_report(running: RunningGroup) -> GroupReport:
         state_bytes=size.state_bytes,
         quota_bytes=size.quota_bytes,
         attributes=tuple(AttributeSize(*each) for each in size.attributes),
+        row_memory_bytes=paging.memory_bytes() if paging else None,
+        row_file_bytes=running.row_files.file.size if running.row_files else None,
         idempotency_keys=running.host.count_keys(),
         tasks=None if tasks is None else tasks.counts,
         sweeps=tuple(list_sweeps(running)[:100]),

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from mosaik._system.memory import memory_limit
 from mosaik.consensus import View
 from mosaik.encoding.digest import short
 from mosaik.groups.bonds.bootstrap_guard import format_some
@@ -33,9 +34,11 @@ _MAX_COUNTED: Final = 100
 _OVERDUE: Final = 600
 #: Seconds for which commands may wait for a record without a new version before that is a problem.
 _BRIEF_WAIT: Final = 2.0
+#: The share of the process's memory from which rows should move to a file. A snapshot may copy many.
+_LARGE_SHARE: Final = 1 / 3
 
-#: The part of `CATALOG` that is about timers, tasks and code. None is a reason to put off a restart, which
-#: may deploy the fix.
+#: The part of `CATALOG` that is about timers, tasks, code and settings. None is a reason to put off a
+#: restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
     "timer_failed": (
         "warning",
@@ -87,6 +90,11 @@ BACKGROUND_PROBLEMS: Final = {
         "warning",
         "The tasks take {size:,} bytes. From {limit:,}, a command that enqueues one fails.",
         "See why they pile up with `mosaik task list`, and release, retry or cancel them.",
+    ),
+    "state_large": (
+        "warning",
+        "The rows take about {size:,} MiB, of the {limit:,} MiB of memory that this process may use.",
+        'Set rows = "file" under [storage] and restart the node, or give it more memory.',
     ),
     "code_changed": (
         "warning",
@@ -233,6 +241,11 @@ CATALOG: Final = {
         "The snapshot store has not answered for {seconds:g} s, so the log keeps growing.",
         "Check its volume, or its server and the link to it. The node continues when the call returns.",
     ),
+    "rows_not_written": (
+        "warning",
+        "The file of rows cannot be written ({error}), so changed rows stay in memory beyond row_memory.",
+        "Free some space in the data directory, or check its disk. The node continues by itself.",
+    ),
     "safe_mode": (
         "warning",
         "This node is in safe mode: as the leader, it runs no timer or task, and refuses upgrades.",
@@ -329,6 +342,9 @@ def find_problems(
         found += _group_problems(running, view, report)
         if tasks is not None and report.online:  # Otherwise its tasks are those of the past.
             found += _task_problems(tasks, is_leader=view.is_leader)
+    size = report.row_memory_bytes if report.row_file_bytes is None else None
+    if size and (limit := memory_limit()) and size > _LARGE_SHARE * limit:
+        found.append(problem("state_large", size=size >> 20, limit=limit >> 20))
     if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
         # Waiting is then no remedy.
         found = [each for each in found if each.code != "catching_up"]
@@ -380,6 +396,8 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
         yield problem("snapshot_stalled", seconds=STALL_TIMEOUT)
     if running.snapshots.last_error:
         yield problem("snapshot_failed", error=running.snapshots.last_error)
+    if running.row_files is not None and running.row_files.file.write_error:
+        yield problem("rows_not_written", error=running.row_files.file.write_error)
     if running.state.has_outdated_code:
         yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)

@@ -204,6 +204,9 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         quota_bytes: The size from which that store refuses to grow, or 0 if there is no limit.
         attributes: The attributes that a `Machine` has stored, by name. Empty for another machine, and
             while a snapshot is restored.
+        row_memory_bytes: The estimated memory that the rows of a `Machine` and their decoded values take.
+            None for another machine, and while a snapshot is restored.
+        row_file_bytes: The size of the file of rows, or None if this node keeps them all in memory.
         idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
         tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
         sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
@@ -260,3 +263,5 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     activity: ActivityReport = ActivityReport()
     problems: tuple[Problem, ...] = ()
     sweeps: tuple[SweepReport, ...] = ()
+    row_memory_bytes: int | None = None
+    row_file_bytes: int | None = None

@@ -23,6 +23,7 @@ export function nodeView(node) {
     item("name", node.name),
     item("version", node.version),
     item("up", age(node.time - node.started_at)),
+    ...(node.memory_bytes ? [item("memory", bytes(node.memory_bytes), { title: `of ${bytes(node.memory_limit)}` })] : []),
   ];
 }
 
@@ -173,9 +174,11 @@ export function sweepView({ kind, name, done, total, fault }) {
 }
 
 export function attributesView(group) {
+  const file = group.row_file_bytes === null ? "" : `, ${bytes(group.row_file_bytes)} on disk`;
   return group.attributes
     .toSorted((one, other) => other.size - one.size)
-    .map(({ name, rows, size }) => fact(name, `${counted(rows, "row")}, about ${bytes(size)}`));
+    .map(({ name, rows, size }) => fact(name, `${counted(rows, "row")}, about ${bytes(size)}`))
+    .concat(fact("All rows", `about ${bytes(group.row_memory_bytes ?? 0)} in memory${file}`));
 }
 
 export function streamView({ name, role, items, missed, channels }) {

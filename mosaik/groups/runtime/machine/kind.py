@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, Protocol
 from mosaik.consensus import Consensus, Submit
 from mosaik.errors import ApplyError
 from mosaik.groups.runtime.machine.apply import Applier, ReplicaParts
+from mosaik.groups.runtime.machine.row_storage import Paging
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
 from mosaik.groups.runtime.port import CorePort, Reply
@@ -175,6 +176,11 @@ class TaskAccess(Protocol):
 
 class MachineKind(ReplicaParts, Protocol):
     """One state machine, with the parts that replicate it."""
+
+    @property
+    def paging(self) -> Paging | None:
+        """The machine's rows, or None if this kind has none."""
+        ...
 
     def join(
         self,

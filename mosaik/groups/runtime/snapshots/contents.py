@@ -69,7 +69,7 @@ class Capture:
     """The state of a replica at one log index. Create it on the event loop, between two commands.
 
     ``digest`` covers the machine's chunks once `chunks` has ended, and is None without a hasher.
-    ``size`` is the bytes yielded.
+    ``size`` is the bytes yielded. ``take`` is called in place of the machine's ``snapshot``.
     """
 
     def __init__(
@@ -78,6 +78,7 @@ class Capture:
         sessions: list[SessionState],
         new_hasher: Callable[[], Hasher | None] = lambda: None,
         isolation: Isolation | None = None,
+        take: Callable[[], Iterable[bytes]] | None = None,
     ) -> None:
         self._isolated = (isolation or Isolation()).run
         self._machine = machine
@@ -86,7 +87,7 @@ class Capture:
         self.digest: bytes | None = None
         with _translate(self._error):
             self._hasher = new_hasher()
-            chunks: Any = self._isolated(machine.snapshot)
+            chunks: Any = self._isolated(take or machine.snapshot)
             if isinstance(chunks, bytes):
                 raise TypeError("it returned bytes instead of chunks; yield the bytes")
             self._rest: Iterator[bytes] = iter(chunks)
@@ -201,7 +202,7 @@ async def read_sessions(
     machine: AnyMachine, archive: SnapshotArchive, snapshot: SnapshotRef
 ) -> list[SessionState]:
     """Verify a snapshot and return its sessions. Leave the machine as it is."""
-    return (await _read(machine, archive, snapshot, lambda _: None)).sessions
+    return (await read(machine, archive, snapshot, lambda _: None)).sessions
 
 
 async def restore(
@@ -213,15 +214,17 @@ async def restore(
     """Verify a snapshot while restoring a machine from it. After an error, its state is undefined."""
     run = (isolation or Isolation()).run
     consume = internals_of(machine).restore or machine.restore
-    return await _read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
+    return await read(machine, archive, snapshot, lambda chunks: run(consume, chunks))
 
 
-async def _read(
+async def read(
     machine: AnyMachine,
     archive: SnapshotArchive,
     snapshot: SnapshotRef,
     consume: Callable[[Iterable[bytes]], None],
 ) -> Restored:
+    """Verify a snapshot while a thread passes the machine's chunks to ``consume``."""
+
     def machine_error(what: str) -> ApplyError:
         return ApplyError(
             f"{type(machine).__name__}.restore() raised {what}, for the snapshot {snapshot.name}. "

@@ -92,6 +92,7 @@ from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.entries import scan
 from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete
 from mosaik.machines.machine.indexes.view import write_refusal
+from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.machines.machine.sweeps import planning
 from mosaik.machines.machine.sweeps.backfills import complete_backfills, new_backfill, visitor_of
@@ -189,6 +190,9 @@ class Runner:
         #: The workspace of commands, which has the schema of that record.
         self._in_force = self._workspace
         self.rows = Rows()
+        #: From the next reset on, the pool for the rows, and the bytes for their decoded values.
+        self.next_pool: PagePool | None = None
+        self.decoded_limit: int | None = None
         self.history: Final = EventHistory()
         #: No event after this revision is of mosaik 0.9.
         self._old_events_revision = 0
@@ -250,6 +254,14 @@ class Runner:
         self._has_pending_arguments = _has_pending_arguments(record)
         self._workspace = Workspace(state, schema, defaults, checks_reads=True)
         self._in_force = Workspace(state, schema, defaults, checks_reads=True, checks_writes=True)
+        if self.decoded_limit is not None:
+            for workspace in self._workspace, self._in_force:
+                workspace.codec.cache_limit = self.decoded_limit // 2
+
+    @property
+    def decoded_bytes(self) -> int:
+        """The memory that the caches of decoded values take."""
+        return self._workspace.codec.cached_bytes + self._in_force.codec.cached_bytes
 
     def read_command(self, call: bytes) -> Any:
         """Decode a command under the record that is in force now; see `CommandsInForce.read`."""
@@ -392,8 +404,10 @@ class Runner:
         self.current.transaction = None
         if self.outside.running is transaction.access:  # A cancelled migration may end late.
             self.outside.running = None
-        transaction.close()
-        self.settings.undo()
+        try:
+            transaction.close()  # Undoing a write may have to read a page.
+        finally:
+            self.settings.undo()
 
     # -- commands and queries -----------------------------------------------------------------------
 
@@ -583,6 +597,8 @@ class Runner:
         finally:
             self.current.transaction = None
             transaction.close()
+            if self.rows.pool is not None:
+                self.rows.pool.require_intact()
         check()
         raise refusal
 
@@ -788,7 +804,7 @@ class Runner:
         self.history.clear()
         self._old_events_revision = 0
         with self._changing:
-            old, self.rows = self.rows, Rows()
+            old, self.rows = self.rows, Rows(self.next_pool)
         old.clear()
 
     def snapshot(self) -> Iterator[bytes]:
@@ -824,7 +840,7 @@ class Runner:
                 "release of mosaik that wrote it"
             )
         self.reset()
-        rows = Rows()
+        rows = Rows(self.next_pool)
         rows.restore(restore_events(self.history, remaining))
         self.rows = rows
         # A snapshot does not say where its events came from. But the conversion of 0.9's data always

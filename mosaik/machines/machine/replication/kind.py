@@ -26,6 +26,7 @@ from mosaik.machines.machine.replication.applied_tasks import AppliedTasks
 from mosaik.machines.machine.replication.code import RowsCode
 from mosaik.machines.machine.replication.executor import EffectsExecutor
 from mosaik.machines.machine.replication.leader.owner import MachineLeader
+from mosaik.machines.machine.replication.paging import RunnerPaging
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep, sweeps_in
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.schema.calls.names import TASK_PREFIX, name_in
@@ -78,6 +79,7 @@ class EffectsKind:
     def __init__(self, machine: AnyMachine, runner: Runner) -> None:
         self.machine: Final = machine
         self.code: Final = RowsCode(machine, runner)
+        self.paging: Final = RunnerPaging(runner)
         self._runner: Final = runner
 
     def create_executor(

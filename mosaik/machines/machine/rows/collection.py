@@ -19,7 +19,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import compress
 from operator import length_hint, not_
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -47,6 +47,19 @@ def identity_of(key: Cell) -> Any:
     return split_key(key)[0] if type(key) is bytes else key
 
 
+class Leaf(Protocol):
+    """Consecutive rows, which only the collection with the mark `owner` may change."""
+
+    owner: object
+
+    @property
+    def places(self) -> list[Any]: ...
+    @property
+    def keys(self) -> list[Cell]: ...
+    @property
+    def values(self) -> list[Cell]: ...
+
+
 class _Leaf(msgspec.Struct, gc=False):
     owner: object
     places: list[Any]
@@ -58,8 +71,9 @@ class _Leaf(msgspec.Struct, gc=False):
         untrack(self.keys)
         untrack(self.values)
 
-    def cell_ids(self) -> Iterator[tuple[int, int]]:
-        return zip(map(id, self.keys), map(id, self.values), strict=True)
+
+def _cell_ids(leaf: Leaf) -> Iterator[tuple[int, int]]:
+    return zip(map(id, leaf.keys), map(id, leaf.values), strict=True)
 
 
 class Collection:
@@ -77,7 +91,7 @@ class Collection:
         #: Marks the leaves that no fork shares.
         self._owner = object()
         #: A leaf is empty only if it is the only one.
-        self._leaves = [_Leaf(self._owner, [], [], [])]
+        self._leaves: list[Leaf] = [_Leaf(self._owner, [], [], [])]
         #: The lowest place that belongs in each leaf but the first.
         self._bounds: list[Any] = []
         self._shards: dict[int, dict[Cell, Any]] = {}
@@ -85,6 +99,10 @@ class Collection:
 
     def fork(self) -> "Collection":
         fork = Collection(is_indexed=self.is_indexed)
+        self._share_with(fork)
+        return fork
+
+    def _share_with(self, fork: "Collection") -> None:
         fork.count = self.count
         fork.length = self.length
         fork.has_encoded_keys = self.has_encoded_keys
@@ -94,7 +112,6 @@ class Collection:
         fork._shards = self._shards.copy()
         self._owner = object()
         self._own_shards = {}
-        return fork
 
     def fork_keys(self) -> "Collection":
         """Return a fork in which each value is None, and which is not indexed."""
@@ -155,8 +172,8 @@ class Collection:
             if id(leaf) in shared or not leaf.places:
                 continue
             first, last = (bisect_right(fork._bounds, leaf.places[at]) for at in (0, -1))
-            known = set[object]().union(*map(_Leaf.cell_ids, fork._leaves[first : last + 1]))
-            is_new = map(not_, map(known.__contains__, leaf.cell_ids()))
+            known = set[object]().union(*map(_cell_ids, fork._leaves[first : last + 1]))
+            is_new = map(not_, map(known.__contains__, _cell_ids(leaf)))
             yield from compress(zip(leaf.places, leaf.keys, leaf.values, strict=True), is_new)
 
     def count_between(self, low: Any, high: Any) -> int:
@@ -204,12 +221,16 @@ class Collection:
         if self.is_indexed:
             self._index(key, place)
         if len(leaf.places) > _LEAF_ROWS:
-            # Rows that are appended leave full leaves behind.
-            cut = at if at == _LEAF_ROWS and number == len(self._bounds) else _LEAF_ROWS // 2
-            upper = _Leaf(self._owner, leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:])
-            del leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:]
-            self._leaves.insert(number + 1, upper)
-            self._bounds.insert(number, upper.places[0])
+            self._split(number, at)
+
+    def _split(self, number: int, at: int) -> None:
+        leaf = self._leaves[number]
+        # Rows that are appended leave full leaves behind.
+        cut = at if at == _LEAF_ROWS and number == len(self._bounds) else _LEAF_ROWS // 2
+        upper = _Leaf(self._owner, leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:])
+        del leaf.places[cut:], leaf.keys[cut:], leaf.values[cut:]
+        self._leaves.insert(number + 1, upper)
+        self._bounds.insert(number, upper.places[0])
 
     def delete(self, place: Any) -> Row | None:
         """Remove and return the row at a place, if there is one."""
@@ -235,6 +256,11 @@ class Collection:
         self.has_encoded_keys = self.has_encoded_keys or bytes in map(type, keys)
         self.has_encoded_values = self.has_encoded_values or bytes in map(type, values)
         self.length += sum(map(length_hint, keys)) + sum(map(length_hint, values))
+        self._append_leaves(places, keys, values)
+        if self.is_indexed:
+            self._index_all(places, keys)
+
+    def _append_leaves(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
         for start in range(0, len(places), _LEAF_ROWS):
             part = slice(start, start + _LEAF_ROWS)
             if self.count:
@@ -243,13 +269,14 @@ class Collection:
                 self._leaves.clear()
             self._leaves.append(_Leaf(self._owner, places[part], keys[part], values[part]))
             self.count += len(self._leaves[-1].places)
-        if self.is_indexed:
-            # As `_index` does. Its three calls per row would be most of the time of a restore.
-            identities = map(identity_of, keys) if self.has_encoded_keys else keys
-            own = self._own_shards.get
-            for identity, place in zip(identities, places, strict=True):
-                shard = own(hash(identity) % _SHARDS) or self._own_shard(identity)
-                shard[identity] = place
+
+    def _index_all(self, places: list[Any], keys: list[Cell]) -> None:
+        # As `_index` does. Its three calls per row would be most of the time of a restore.
+        identities = map(identity_of, keys) if self.has_encoded_keys else keys
+        own = self._own_shards.get
+        for identity, place in zip(identities, places, strict=True):
+            shard = own(hash(identity) % _SHARDS) or self._own_shard(identity)
+            shard[identity] = place
 
     def release(self) -> None:
         """Free the rows in small steps, between which other threads can run. Use nothing afterwards."""
@@ -259,7 +286,7 @@ class Collection:
         while self._leaves:
             self._leaves.pop()
 
-    def _copy_leaf(self, number: int) -> _Leaf:
+    def _copy_leaf(self, number: int) -> Leaf:
         old = self._leaves[number]
         self._leaves[number] = _Leaf(self._owner, old.places[:], old.keys[:], old.values[:])
         return self._leaves[number]

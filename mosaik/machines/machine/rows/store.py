@@ -6,6 +6,9 @@ default. Names that start with "@" are mosaik's own.
 
 A snapshot depends only on the changes that were applied, and not on how rows are spread over leaves. So
 members with equal logs write equal bytes.
+
+With a `PagePool`, the collections of attributes are paged. Those of mosaik have limits, and stay in memory.
+So timers, tasks and the status neither wait for the disk nor meet a corrupt page.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,6 +19,8 @@ import msgspec
 
 from mosaik.errors import CodecError
 from mosaik.machines.machine.rows.collection import Cell, Collection, Columns
+from mosaik.machines.machine.rows.paged import PagedCollection
+from mosaik.machines.machine.rows.pool import PagePool
 
 #: The kinds of heads. These numbers and the following ones are part of the log format.
 VALUE, SORTED, INDEXED = 0, 1, 2
@@ -50,13 +55,14 @@ _decode_columns: Final = msgspec.msgpack.Decoder(Columns).decode
 class Rows:
     """The encoded attributes of a machine by name: a head for each, and a `Collection` for a container."""
 
-    def __init__(self) -> None:
+    def __init__(self, pool: PagePool | None = None) -> None:
+        self.pool: Final = pool
         self.heads: Final[dict[str, tuple[int, Cell]]] = {}
         self.collections: Final[dict[str, Collection]] = {}
 
     def fork(self) -> "Rows":
         """Return an independent copy, which another thread may use. It copies no row."""
-        fork = Rows()
+        fork = Rows(self.pool)
         fork.heads.update(self.heads)
         fork.collections.update({name: each.fork() for name, each in self.collections.items()})
         return fork
@@ -99,6 +105,8 @@ class Rows:
         self.heads[name] = kind, cell
         if kind == VALUE:
             self.collections.pop(name, None)
+        elif self.pool is not None and not name.startswith("@"):
+            self.collections[name] = PagedCollection(self.pool, is_indexed=kind == INDEXED)
         else:
             self.collections[name] = Collection(is_indexed=kind == INDEXED)
 
@@ -139,7 +147,7 @@ def _chunks_of(collection: Collection) -> Iterator[bytes]:
     for columns in collection.scan():
         for column, more in zip(pending, columns, strict=True):
             column.extend(more)
-        if len(pending[0]) >= _CHUNK_ROWS:
+        while len(pending[0]) >= _CHUNK_ROWS:
             yield from _encode_columns([column[:_CHUNK_ROWS] for column in pending])
             pending = [column[_CHUNK_ROWS:] for column in pending]
     if pending[0]:

@@ -7,6 +7,7 @@ import json
 import pickle
 from collections import Counter, OrderedDict, defaultdict, deque
 from functools import cache, partial
+from pathlib import Path
 from random import Random
 from types import CodeType, SimpleNamespace
 from typing import Any, Final
@@ -15,9 +16,11 @@ from uuid import UUID
 import pytest
 
 from mosaik import Rejected, Table
-from mosaik.machines.machine.rows import collection, store
+from mosaik.machines.machine.rows import collection, paged, store
 from mosaik.machines.machine.rows.collection import Collection
+from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.views.elements import Elements
+from mosaik.storage.page_file import PageFile
 from tests.machines.machine.evaluation.replicas import Replicas
 from tests.planting import Change, edits, skips
 from tests.state_machine.values.everyday import Plan, describe
@@ -110,7 +113,7 @@ def perform(kind: str, statements: list[str], seed: float, state: Any) -> list[s
     return outcomes
 
 
-def compare(kind: str, rounds: int) -> None:
+def compare(kind: str, rounds: int, pool: PagePool | None = None) -> None:
     of, default, *own = KINDS[kind]
     reads, writes = (
         f"{common}\n{more}\n{more}".replace("\n", "; ").split("; ")
@@ -118,6 +121,8 @@ def compare(kind: str, rounds: int) -> None:
     )
     random = Random(kind)
     replicas = Replicas(a=(of, default), b=(of, default), declared=(Plan | None, None))
+    replicas.runner.next_pool = pool
+    replicas.restore(replicas)
     model = SimpleNamespace(a=copy.deepcopy(default), b=copy.deepcopy(default))
     seen: list[str] = []
 
@@ -151,9 +156,23 @@ def test_view_answers_as_the_real_container(kind: str) -> None:
     compare(kind, 300)
 
 
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("kind", KINDS)
+def test_view_of_tiny_pages_answers_as_the_real_container(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(paged, "_PAGE_BYTES", 100)
+    monkeypatch.setattr(paged, "_FEW_ROWS", 1)
+    pool = PagePool(PageFile(tmp_path / "pages", None), 2000)
+    compare(kind, 150, pool)
+    assert pool.evicted
+
+
 BUGS: Final[dict[str, Change]] = {
     "a failed command keeps its writes": skips(Elements._undo),
-    "a fork shares writable leaves": edits(Collection.fork, "self._owner = object()", "pass"),
+    "a fork shares writable leaves": edits(
+        Collection._share_with, "self._owner = object()", "pass"
+    ),
     "a fork shares its index": edits(Collection._own_shard, "_NO_SHARD).copy()", "{})"),
     "a moved key leaves the index": edits(Collection._unindex, "== place", "is not None"),
     "a query fills the applied defaultdict": edits(Elements.make_private, ".fork()", ""),

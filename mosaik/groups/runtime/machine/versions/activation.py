@@ -45,7 +45,14 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.consensus import View
 from mosaik.encoding.codec import Codec
-from mosaik.errors import ApplyError, CodecError, FrameTooLarge, Rejected, VersionNotInForce
+from mosaik.errors import (
+    ApplyError,
+    CodecError,
+    FrameTooLarge,
+    QueryOffline,
+    Rejected,
+    VersionNotInForce,
+)
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.schemas import SchemaCheck
 from mosaik.groups.bonds.versions import PROTOCOL_0_12
@@ -65,6 +72,7 @@ from mosaik.schema.change import SchemaChange, Verdict, describe_refusals
 from mosaik.schema.recorded import is_typed, read_record, structure_of
 from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
 from mosaik.state_machine.values.copying import detach
+from mosaik.storage.page_file import UnreadablePage
 
 log = logging.getLogger("mosaik.groups")
 
@@ -101,6 +109,9 @@ class VersionGate:
             return self._applier.isolation.run(self._machine.query, query)
         except Rejected as rejection:
             raise detach(rejection) from None
+        except UnreadablePage as error:
+            message = "query not served: this node is rebuilding its rows. Retrying is safe"
+            raise QueryOffline(message, query) from error
         except Exception as error:
             report_query_failure(self._port, self._applier.applied, query, error)
             raise

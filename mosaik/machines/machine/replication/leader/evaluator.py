@@ -34,6 +34,9 @@ appended, the whole queue is refused, so that nothing overtakes it. The senders 
 commit. Its `Budget` fails it earlier. That cannot interrupt a sleep or a loop that touches no row, so the
 node also remembers the command, and fails it without running if it comes again.
 
+**An unreadable page is this node's fault**, and must not be logged as that of a command, a migration or a
+row. From then on nothing is proposed or reported, and the leadership ends; see `RowFiles`.
+
 **Migrations** take the place of the tip, and commands wait for them; see `migration`.
 """
 
@@ -57,6 +60,7 @@ from mosaik.machines.machine.sweeps.store import count_sweeps
 from mosaik.primitives.entry import HEADER_SIZE, EntryKind
 from mosaik.primitives.machine_record import machine_record_codec
 from mosaik.state_machine.protocol.calls import text_of
+from mosaik.storage.page_file import UnreadablePage
 
 #: Nothing is evaluated while this many bytes of the evaluator's entries are not applied.
 MAX_UNAPPLIED_BYTES: Final = 32 << 20
@@ -224,6 +228,9 @@ class Evaluator:
             self._tip = None
         if self._migration is not None and not self._migration.has_run:
             return True
+        # Only now, because a migration's thread may fail to read until it has run.
+        if (pool := self._runner.rows.pool) is not None and pool.file.fault:
+            return True
         if self._tip is None and self._migration is None:
             self._proposed_bytes = applier.applied_bytes
             return not _is_next(applier.applied, position)
@@ -255,7 +262,10 @@ class Evaluator:
             offered += batch.payloads[: _SLICE_COMMANDS - len(offered)]
             if len(offered) == _SLICE_COMMANDS or sum(map(len, offered)) >= _SLICE_BYTES:
                 break
-        entries = self._tip.evaluate(offered, position, election_timeout)
+        try:
+            entries = self._tip.evaluate(offered, position, election_timeout)
+        except UnreadablePage:
+            return None
         self._queued_bytes -= sum(map(len, offered[: len(entries)]))
         return self._dequeue(entries, position)
 

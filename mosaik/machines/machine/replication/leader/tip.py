@@ -75,6 +75,8 @@ class Tip(Executor):
         self._traces = traces
         self._draft = runner.fork()
         self._forked_at = applier.applied_bytes
+        self._pool: Final = runner.rows.pool
+        self._evicted_at_fork = self._pool.evicted if self._pool else 0
         self.index = applier.applied
         #: The encoded effects of the current slice by index, and their size.
         self._effects: dict[int, bytes] = {}
@@ -111,9 +113,13 @@ class Tip(Executor):
     def _refork_if_due(self) -> None:
         applier = self._applier
         has_grown = applier.applied_bytes >= self._forked_at + _REFORK_BYTES
+        if (pool := self._pool) is not None:
+            # Before the draft's pages are evicted. Otherwise the leader would write each page twice.
+            has_grown |= pool.evicted >= self._evicted_at_fork + pool.limit // 4
         if has_grown and applier.applied == self.index:
             self._draft = self._runner.fork()
             self._forked_at = applier.applied_bytes
+            self._evicted_at_fork = pool.evicted if pool else 0
 
     def _must_yield(self, until: float) -> bool:
         return (
@@ -174,6 +180,8 @@ class Tip(Executor):
             self._budget.exhaust()
         room = _ROOM - len(payload)
         evaluated = self._runner.run(self._draft, command, context, self._budget, room)
+        if self._pool is not None:
+            self._pool.require_intact()
         has_stalled = time.perf_counter() - started > self._election_timeout / 2
         if identity is not None and (has_stalled or self._budget.is_exhausted):
             self._remember_slow(identity)

@@ -1,0 +1,34 @@
+"""Where a node keeps the rows of a `Machine`, and what the machine offers for keeping them in a file."""
+
+from collections.abc import Iterator
+from typing import Literal, NamedTuple, Protocol
+
+from mosaik.config import DEFAULT_ROW_MEMORY
+from mosaik.storage.page_file import PageFile
+
+
+class RowStorage(NamedTuple):
+    """The settings ``rows`` and ``row_memory`` of ``[storage]``."""
+
+    kind: Literal["memory", "file"] = "memory"
+    memory: int = DEFAULT_ROW_MEMORY
+
+
+class Paging(Protocol):
+    """The rows of a machine. The pages of a checkpoint are not overwritten while its ``pins`` exist."""
+
+    def use(self, file: PageFile | None, memory: int) -> None:
+        """From the next reset or restore on, keep all but ``memory`` bytes of rows in a file, if any."""
+        ...
+
+    def checkpoint(self, pins: list[object]) -> Iterator[bytes]:
+        """Capture the state as ``snapshot`` does. The chunks name pages, and iterating writes those."""
+        ...
+
+    def resume(self, chunks: Iterator[bytes], pins: list[object]) -> None:
+        """Replace the state with a checkpoint of the file in use. It blocks."""
+        ...
+
+    def memory_bytes(self) -> int:
+        """Estimate the memory that rows and their decoded values take. It is quick."""
+        ...

@@ -1,0 +1,208 @@
+"""`PagedCollection`, a `Collection` whose leaves are the pages of a `PagePool`.
+
+Only the list of pages and their bounds, and the index of a dict, always stay in memory. A leaf is split by
+its bytes as well as by its rows, because each change of a cold row reads and writes a whole page.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from itertools import count
+from operator import length_hint
+from typing import Any, Final, cast
+
+import msgspec
+
+from mosaik.machines.machine.rows.collection import Cell, Collection, Columns, Row
+from mosaik.machines.machine.rows.pool import Page, PagePool
+
+#: With the overhead of encryption, a page of this size still fits into two blocks of the file.
+_PAGE_BYTES: Final = 8000
+#: A page with so few rows may be this many times as large. It keeps the list of pages short.
+_FEW_ROWS: Final = 8
+_LARGE_FACTOR: Final = 4
+_PAGE_ROWS: Final = 256
+#: About what encoding adds to the lengths of a row's place, key and value.
+_FRAMING_BYTES: Final = 10
+#: A scan keeps only its first pages in memory. A long one would evict all others, and then its own.
+_KEPT_BY_SCAN: Final = 2
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class PagedCollection(Collection):
+    """Any method that touches a row may raise `UnreadablePage`.
+
+    Attributes:
+        key_length: The part of `length` that the keys have.
+        hides_values: True for the result of `fork_keys`, which shares its source's pages and is only read.
+    """
+
+    def __init__(self, pool: PagePool, *, is_indexed: bool) -> None:
+        super().__init__(is_indexed=is_indexed)
+        self._pool: Final = pool
+        self.key_length = 0
+        self.hides_values = False
+        self._leaves = [self._new_page(([], [], []), 0)]
+
+    @property
+    def pages(self) -> list[Page]:
+        return cast("list[Page]", self._leaves)
+
+    @property
+    def bounds(self) -> list[Any]:
+        return self._bounds
+
+    def adopt(self, pages: list[Page], bounds: list[Any]) -> None:
+        """Take the `pages` and `bounds` of a checkpoint. Only an index needs them to be read."""
+        self.pages[:] = pages
+        self._bounds = bounds
+        for places, keys, _ in self.scan() if self.is_indexed else ():
+            self._index_all(places, keys)
+
+    def fork(self) -> "PagedCollection":
+        fork = PagedCollection(self._pool, is_indexed=self.is_indexed)
+        self._share_with(fork)
+        fork.key_length = self.key_length
+        fork.hides_values = self.hides_values
+        return fork
+
+    def fork_keys(self) -> "PagedCollection":
+        fork = PagedCollection(self._pool, is_indexed=False)
+        self._share_with(fork)
+        fork._shards.clear()
+        fork.length = fork.key_length = self.key_length
+        fork.has_encoded_values = False
+        fork.hides_values = True
+        return fork
+
+    # -- reading ------------------------------------------------------------------------------------
+
+    def get(self, place: Any) -> Row | None:
+        places, keys, values = self._pool.load(self.pages[bisect_right(self._bounds, place)])
+        at = bisect_right(places, place) - 1
+        if at < 0 or places[at] != place:
+            return None
+        return keys[at], None if self.hides_values else values[at]
+
+    def scan(
+        self, low: Any = None, high: Any = None, *, reverse: bool = False
+    ) -> Iterator[Columns]:
+        """Search each page anew, because here even the replacement of a value may split one."""
+        bounds, step = self._bounds, -1 if reverse else 1
+        for done in count():
+            first = 0 if low is None else bisect_right(bounds, low)
+            last = len(bounds) if high is None else bisect_left(bounds, high)
+            read = self._pool.load if done < _KEPT_BY_SCAN else self._pool.peek
+            columns = read(self.pages[last if reverse else first])
+            start = 0 if low is None else bisect_left(columns[0], low)
+            stop = None if high is None else bisect_left(columns[0], high)
+            places, keys, values = (column[start:stop][::step] for column in columns)
+            if first < last:
+                low, high = (low, bounds[last - 1]) if reverse else (bounds[first], high)
+            if places:
+                yield places, keys, [None] * len(places) if self.hides_values else values
+            if first >= last:
+                return
+
+    def changed_since(self, fork: Collection) -> Iterator[tuple[Any, Cell, Cell]]:
+        """Read only the pages that the two do not share. Encodings tell `0`, `0.0` and `False` apart."""
+        shared = set(map(id, fork._leaves))
+        bounds = [None, *self._bounds, None]
+        for number, page in enumerate(self.pages):
+            if id(page) not in shared:
+                rows = {_encode(row): row for row in zip(*self._pool.peek(page), strict=True)}
+                for columns in fork.scan(bounds[number], bounds[number + 1]):
+                    for known in map(_encode, zip(*columns, strict=True)):
+                        rows.pop(known, None)
+                yield from rows.values()
+
+    # -- writing ------------------------------------------------------------------------------------
+
+    def put(self, place: Any, key: Cell, value: Cell) -> Row | None:
+        with self._pool.lock:
+            length = self.length
+            old = super().put(place, key, value)
+            number = bisect_right(self._bounds, place)
+            page = self.pages[number]
+            page.size += self.length - length
+            if old is None:
+                page.size += length_hint(place) + _FRAMING_BYTES
+            self.key_length += length_hint(key) - (length_hint(old[0]) if old else 0)
+            if _fits(len(page.places), page.size):
+                self._pool.charge(page)
+            else:
+                # Rows that are appended leave full pages behind.
+                is_last = number == len(self._bounds) and place == page.places[-1]
+                most = _PAGE_ROWS if is_last else (len(page.places) + 1) // 2
+                self._replace(number, self._paginate(self._pool.peek(page), most))
+        return old
+
+    def delete(self, place: Any) -> Row | None:
+        with self._pool.lock:
+            number, pages_before = bisect_right(self._bounds, place), len(self._leaves)
+            if (old := super().delete(place)) is not None:
+                self.key_length -= length_hint(old[0])
+                if len(self._leaves) == pages_before:
+                    page = self.pages[number]
+                    page.size = max(page.size - _size_of(place, *old), 0)
+                    self._pool.charge(page)
+        return old
+
+    def _split(self, number: int, at: int) -> None:
+        """Leave that to `put`, which also knows the bytes."""
+
+    def _append_leaves(self, places: list[Any], keys: list[Cell], values: list[Cell]) -> None:
+        self.key_length += sum(map(length_hint, keys))
+        pages = self._paginate((places, keys, values), _PAGE_ROWS)
+        if self.count:
+            self._bounds.append(places[0])
+        self.count += len(places)
+        with self._pool.lock:
+            self._replace(len(self._bounds), pages)
+
+    def _copy_leaf(self, number: int) -> Page:
+        assert not self.hides_values
+        old = self.pages[number]
+        places, keys, values = self._pool.load(old)
+        self.pages[number] = page = self._new_page((places[:], keys[:], values[:]), old.size)
+        return page
+
+    def _new_page(self, columns: Columns, size: int) -> Page:
+        """Return a page that is not evicted before the pool has been charged for it."""
+        page = Page(self._pool)
+        page.owner = self._owner
+        page.columns = columns
+        page.size = size
+        return page
+
+    def _paginate(self, columns: Columns, most: int) -> list[Page]:
+        """Spread rows over full pages of at most `most` rows."""
+        places, keys, values = columns
+        starts, sizes = [0], [0]
+        for at, size in enumerate(map(_size_of, places, keys, values)):
+            rows = at - starts[-1] + 1
+            if rows > most or not _fits(rows, sizes[-1] + size):
+                starts.append(at)
+                sizes.append(0)
+            sizes[-1] += size
+        parts = map(slice, starts, [*starts[1:], None])
+        return [
+            self._new_page((places[part], keys[part], values[part]), size)
+            for part, size in zip(parts, sizes, strict=True)
+        ]
+
+    def _replace(self, number: int, pages: list[Page]) -> None:
+        self.pages[number : number + 1] = pages
+        self._bounds[number:number] = [page.places[0] for page in pages[1:]]
+        for page in pages:
+            self._pool.charge(page)
+
+
+def _size_of(place: Any, key: Cell, value: Cell) -> int:
+    return length_hint(place) + length_hint(key) + length_hint(value) + _FRAMING_BYTES
+
+
+def _fits(rows: int, size: int) -> bool:
+    if rows > _FEW_ROWS:
+        return size <= _PAGE_BYTES and rows <= _PAGE_ROWS
+    return size <= _LARGE_FACTOR * _PAGE_BYTES or rows == 1

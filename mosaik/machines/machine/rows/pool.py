@@ -1,0 +1,158 @@
+"""`PagePool`, the buffer pool that keeps the leaves of one machine within a budget of memory.
+
+Theory of operation
+-------------------
+A `Page` is a leaf whose columns are in memory, in the `PageFile`, or in both. It is evicted in place, so all
+forks that share it gain from that, and no collection needs to know. The oldest is evicted first, by the time
+when it was loaded or last changed.
+
+A page that has been written never changes. It loses its owner, so the next change copies it, as it would any
+shared leaf. Its room in the file is freed with the last reference to it. The pool holds only weak ones, so
+the pages of a fork that is dropped are never written.
+
+Any thread that reads may evict. A collection therefore holds `PagePool.lock` while it changes a page. Readers
+need no lock, because eviction only drops a reference to the columns.
+
+A page that cannot be written stays in memory, beyond the budget. A page that cannot be read raises
+`UnreadablePage`. The application may catch that, and so may code that turns the application's errors into
+results. So no handler is relied on: the two places where a result leaves the rows ask the pool whether any
+read has failed. They are `Runner.query`, and the leader's `Evaluator` with its `Tip`.
+"""
+
+import threading
+from collections import OrderedDict
+from typing import Any, Final
+from weakref import ref
+
+import msgspec
+
+from mosaik._util.untracked import untrack
+from mosaik.machines.machine.rows.collection import Cell, Columns
+from mosaik.storage.page_file import PageFile
+
+#: What the objects of a row and of a page take in memory, besides the encoded bytes.
+ROW_OVERHEAD: Final = 140
+_PAGE_OVERHEAD: Final = 500
+#: The bytes that one call evicts beyond what it adds. After a full disk, there may be gigabytes to write.
+_CATCH_UP_BYTES: Final = 256 << 10
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Columns).decode
+
+
+class Page:
+    """A leaf that can leave memory. Reading a column brings it back.
+
+    Attributes:
+        columns: The rows, or None while they are only in the file.
+        size: About the bytes of their encoding, once they have been in memory.
+        extent: Where the file has them. Empty until they are written.
+    """
+
+    __slots__ = ("__weakref__", "_pool", "columns", "extent", "owner", "size")
+
+    def __init__(self, pool: "PagePool", extent: bytes = b"") -> None:
+        self._pool = pool
+        self.extent = extent
+        self.owner: object = None
+        self.columns: Columns | None = None
+        self.size = 0
+
+    @property
+    def places(self) -> list[Any]:
+        return (self.columns or self._pool.load(self))[0]
+
+    @property
+    def keys(self) -> list[Cell]:
+        return (self.columns or self._pool.load(self))[1]
+
+    @property
+    def values(self) -> list[Cell]:
+        return (self.columns or self._pool.load(self))[2]
+
+    def __del__(self) -> None:
+        if self.extent:
+            self._pool.file.free(self.extent)
+
+
+class PagePool:
+    """The pages of all collections and forks of a machine.
+
+    Attributes:
+        limit: The bytes of memory for pages, of which `used` are taken.
+        evicted: The bytes that have left memory so far.
+    """
+
+    def __init__(self, file: PageFile, limit: int) -> None:
+        self.file: Final = file
+        self.limit: Final = limit
+        self.used = 0
+        self.evicted = 0
+        self.lock: Final = threading.RLock()
+        #: The bytes of each page in memory, the oldest first.
+        self._resident: Final = OrderedDict[ref[Page], int]()
+        #: Those that were dropped. That may happen in any thread, and in the middle of any method.
+        self._dropped: Final[list[ref[Page]]] = []
+
+    def require_intact(self) -> None:
+        """Raise `UnreadablePage` if any read has failed, even if that error was caught."""
+        if self.file.fault:
+            raise self.file.error()
+
+    def peek(self, page: Page) -> Columns:
+        """Return the rows of a page, and leave the pool as it is."""
+        return page.columns or _decode(self.file.read(page.extent))
+
+    def load(self, page: Page) -> Columns:
+        """Return the rows of a page, and keep them in memory."""
+        if (columns := page.columns) is None:
+            data = self.file.read(page.extent)
+            columns = _decode(data)
+            with self.lock:
+                page.columns = columns
+                page.size = len(data)
+                self.charge(page)
+        return columns
+
+    def store(self, page: Page) -> bytes:
+        """Write a page unless the file has it, and return its extent. It must not change meanwhile."""
+        columns = page.columns
+        if not page.extent:
+            extent = self.file.write(_encode(columns))
+            with self.lock:
+                if page.extent:  # Another thread has evicted it since.
+                    self.file.free(extent)
+                else:
+                    page.extent = extent
+                    page.owner = None
+        return page.extent
+
+    def charge(self, page: Page) -> None:
+        """Count a page that is new in memory or has changed, and evict others. Hold the `lock`."""
+        resident, columns = self._resident, page.columns
+        assert columns is not None
+        while self._dropped:
+            self.used -= resident.pop(self._dropped.pop(), 0)
+        entry = ref(page, self._dropped.append)
+        if not (before := resident.pop(entry, 0)):
+            for column in columns:
+                untrack(column)
+        used = self.used
+        resident[entry] = after = page.size + ROW_OVERHEAD * len(columns[0]) + _PAGE_OVERHEAD
+        self.used += after - before
+        if self.used > self.limit:
+            self._evict_down_to(max(self.limit, used - _CATCH_UP_BYTES))
+
+    def _evict_down_to(self, target: int) -> None:
+        resident = self._resident
+        while self.used > target and len(resident) > 1:
+            entry, size = resident.popitem(last=False)
+            if (page := entry()) is not None:
+                try:
+                    self.store(page)
+                except OSError:  # The status reports `PageFile.write_error`.
+                    resident[entry] = size
+                    return
+                page.columns = None
+            self.used -= size
+            self.evicted += size
