@@ -13,7 +13,8 @@ from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.machines.machine.declarations import schedule
 from mosaik.machines.machine.declarations.schedule import FireTimer
-from mosaik.machines.machine.evaluation.runner import Draft, Runner
+from mosaik.machines.machine.evaluation.draft import Draft
+from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.testing import MachineHarness, assert_snapshot_equivalent
 from tests.coordination.cluster import Cluster, simulated

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from mosaik.consensus import Consensus, Submit
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.versions.activation import VersionGate
+from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.guard import SchemaGuard
-from mosaik.machines.machine.evaluation.runner import Draft, Runner
+from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.indexes.tracker import Tracker
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.owner import MachineLeader

@@ -6,9 +6,9 @@ The leader runs a command on a `Draft`, a fork of the applied rows that is ahead
 flight. `run` returns the effects, and every member passes them to `apply` once they are committed. `apply`,
 `snapshot` and `restore` use no class of the application.
 
-`on_new_cluster` and `migrate` are run in the same way by `prepare`, but their effects may need many entries.
-A member stages those on a fork, which replaces the applied rows after the last one. Two rows record which
-hooks have run, so a new leader or a restored snapshot knows what is left to do.
+`on_new_cluster` and `migrate` are run in the same way by a `Preparation`, but their effects may need many
+entries. A member stages those on a fork, which replaces the applied rows after the last one. Two rows record
+which hooks have run, so a new leader or a restored snapshot knows what is left to do.
 
 The machine's attributes lead to the transaction of the calling thread. A migration on a worker thread and a
 query on the event loop thus see their own rows, and no other thread can see a draft. `Outside` serves the
@@ -19,17 +19,13 @@ calls. They are converted to rows whenever rows are needed.
 """
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, closing, nullcontext
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 from weakref import WeakSet
 
-from msgspec.structs import replace
-
-from mosaik.encoding.records import retired_of
 from mosaik.errors import (
     ERROR_RESULTS,
     AdditionNotInForce,
@@ -42,7 +38,7 @@ from mosaik.errors import (
     TimeLimitExceeded,
 )
 from mosaik.machines.machine.cells import HEADERS, is_own_cell
-from mosaik.machines.machine.declarations.defaults import OF_CODE, Defaults
+from mosaik.machines.machine.declarations.defaults import OF_CODE
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.emitter import restore_events, snapshot_events
 from mosaik.machines.machine.declarations.row_schema import RowSchema
@@ -52,14 +48,11 @@ from mosaik.machines.machine.declarations.schedule import (
     FireTimer,
     RetryTimer,
     Timer,
-    TimerChanges,
     TimerFailures,
     check_key,
     failures_of,
-    find_timer,
     first_timer,
     operator_changes,
-    retry_changes,
     timers_in,
 )
 from mosaik.machines.machine.evaluation.budget import Budget
@@ -67,46 +60,48 @@ from mosaik.machines.machine.evaluation.commands_in_force import (
     CommandsInForce,
     require_not_retired,
 )
+from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.effects import (
     CommandEffects,
     CommandStatus,
     decode_effects,
     encode_effects,
 )
-from mosaik.machines.machine.evaluation.held_calls import require_held_calls_fit
 from mosaik.machines.machine.evaluation.inner_call import InnerCall
 from mosaik.machines.machine.evaluation.outside import Outside
 from mosaik.machines.machine.evaluation.parts import split_effects
 from mosaik.machines.machine.evaluation.pending_defaults import (
     ARGUMENTS_MARK,
-    clear_marks,
-    drop_unused,
-    require_uncontradicted,
     set_marks,
 )
+from mosaik.machines.machine.evaluation.preparation import (
+    MIGRATED,
+    ORIGIN,
+    Hooks,
+    InForce,
+    Preparation,
+    has_pending_arguments,
+    row_check_before,
+)
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
-from mosaik.machines.machine.evaluation.row_check import RowCheck, needs_row_check
+from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
 from mosaik.machines.machine.evaluation.transaction import Transaction, assigned_form
-from mosaik.machines.machine.evaluation.transition import Transition
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.entries import scan
-from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete
+from mosaik.machines.machine.indexes.keeper import IndexScope
 from mosaik.machines.machine.indexes.view import write_refusal
 from mosaik.machines.machine.rows.pool import PagePool
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
-from mosaik.machines.machine.sweeps import planning
-from mosaik.machines.machine.sweeps.backfills import complete_backfills, new_backfill, visitor_of
+from mosaik.machines.machine.sweeps.backfills import new_backfill, visitor_of
 from mosaik.machines.machine.sweeps.slices import Pace, Slice
-from mosaik.machines.machine.sweeps.store import Sweep, SweepKind, find_sweep
-from mosaik.machines.machine.tasks import lifecycle
+from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep
 from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
-from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
+from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
-from mosaik.schema.calls.retired import recorded_calls
-from mosaik.schema.recorded import call_defaults_of, is_typed, read_record, structure_of
+from mosaik.schema.recorded import is_typed
 from mosaik.state_machine.protocol.calls import describe_error, preview, text_of
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -117,46 +112,10 @@ from mosaik.state_machine.values.result_codec import ResultCodec
 
 #: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
 SNAPSHOT_MARK: Final = b"\0rows1"
-#: The version up to which the rows are migrated.
-MIGRATED: Final = "@version"
-#: The argument of `on_new_cluster`, while that hook is due.
-ORIGIN: Final = "@origin"
 _ENTRY_BYTES: Final = 16 << 20
 _MAX_FAILURE_BYTES: Final = 3900
 #: The room that a slice leaves in its entry for its timer and its cursor.
 _SWEEP_BYTES: Final = 4 << 20
-
-
-@dataclass(slots=True)
-class Draft:
-    """A private copy of the rows, and the revision of the newest event.
-
-    `follows_commands` tells the hooks that a command has led to these rows. `row_check` has checked an
-    earlier fork for the record that they precede.
-    """
-
-    rows: Rows
-    event_revision: int
-    follows_commands: bool = False
-    row_check: RowCheck | None = None
-
-    def timer(self, key: str) -> Timer | None:
-        return find_timer(self.rows, key)
-
-    def remove_timer(self, key: str) -> list[Change]:
-        """Remove a timer if it exists, and return the changes."""
-        removal = TimerChanges(self.rows)
-        removal.stage(key, None)
-        self.rows.apply(changes := removal.changes())
-        return changes
-
-    def retry_timer(
-        self, timer: Timer, failures: TimerFailures, now_ms: int, sweep: Sweep | None
-    ) -> list[Change]:
-        """Set a removed timer again because its command has failed, and return the changes."""
-        sweep = sweep and replace(sweep, fault=f"the command after it raised {failures.error:.100}")
-        self.rows.apply(changes := retry_changes(self.rows, timer, failures, now_ms, sweep))
-        return changes
 
 
 class Evaluated(NamedTuple):
@@ -252,7 +211,7 @@ class Runner:
         self.schema = schema = self.definition.row_schema(record)
         self._retag_results(schema)
         self._defaults = defaults = read_defaults(state, schema)
-        self._has_pending_arguments = _has_pending_arguments(record)
+        self._has_pending_arguments = has_pending_arguments(record)
         self._workspace = Workspace(state, schema, defaults, checks_reads=True)
         self._in_force = Workspace(state, schema, defaults, checks_reads=True, checks_writes=True)
         if self.decoded_limit is not None:
@@ -650,23 +609,7 @@ class Runner:
 
     def row_check(self, rows: Rows, record: MachineRecord) -> RowCheck | None:
         """Return the check of the large attributes that must precede a record, if there is one."""
-        if not needs_row_check(self.definition, rows, self.record, record):
-            return None
-        return RowCheck(self.definition, self._defaults_before(record, rows), self.record, record)
-
-    def _defaults_before(self, record: MachineRecord, rows: Rows) -> Defaults:
-        """Return the defaults for the work that precedes a record.
-
-        What that work leaves out of the rows is read under the record, so additions get its defaults.
-        """
-        if record == self.record:
-            return self._defaults
-        old = self.schema or self.definition.row_schema(self.record)
-        # A leader of mosaik 0.11 sets no marks.
-        kept = drop_unused(self._defaults, old, rows) if is_typed(self.record) else self._defaults
-        new = read_defaults(self.definition.state, self.definition.row_schema(record)).attributes
-        added = {name: each for name, each in new.items() if name not in old.stored.attributes}
-        return kept._replace(attributes={**added, **kept.attributes})
+        return row_check_before(self.definition, self._previous(), rows, record)
 
     def prepare(
         self, draft: Draft, context: ApplyContext, record: MachineRecord, budget: Budget
@@ -676,119 +619,23 @@ class Runner:
         It is safe on a worker thread, and advances the draft. If a hook raises, so does this, and the draft
         must be dropped.
         """
-        effects = CommandEffects(CommandStatus.SUCCEEDED, None)
 
-        def add(changes: list[Change]) -> None:
-            draft.rows.apply(changes)
-            effects.changes += changes
-
-        def run(
-            hook: Callable[[], None], in_force: int, mark: Change, workspace: Workspace
-        ) -> None:
-            transaction = self._begin(draft, context._replace(version=in_force), budget, workspace)
-            transaction.keep_indexes(IndexScope(workspace.indexes, in_force, may_build=indexed))
+        @contextmanager
+        def in_transaction(version: int, workspace: Workspace) -> Generator[Transaction]:
+            transaction = self._begin(draft, context._replace(version=version), budget, workspace)
             try:
-                budget.check()
-                hook()
-                # A group that is still in its first migration has no rows to speak of.
-                if in_force < version or reached < version == self.record.version:
-                    complete_backfills(definition, self._machine, transaction, self.commands.read)
+                yield transaction
                 self.settings.require_unchanged()
-                changes = transaction.changes()
             finally:
                 self._end(transaction)
-            budget.check()
-            add([*changes, mark])
-            draft.event_revision += len(transaction.events)
-            effects.events += transaction.events
 
-        definition, state = self.definition, self.definition.state
-        reached, version = draft.rows.value(MIGRATED, 1), record.version
-        old, new = self.schema or definition.row_schema(self.record), definition.row_schema(record)
-        final = Workspace(state, new, read_defaults(state, new), version)
-        # A record without a schema keeps no peer's code out, so only a harness may go by its own marks.
-        may_index = read_record(record).schema is not None or not self.is_replica
-        in_force = new.stored.attributes if may_index else {}
-        indexed = {name: each for name, each in final.indexes.items() if name in in_force}
-        defaults = self._defaults_before(record, draft.rows)
-        transition = Transition(state, old, defaults, draft.rows, add, budget.check)
-        # A group's first migration may run under the record of another member's code.
-        is_foreign = (
-            record.version == self.record.version
-            and is_typed(record)
-            and read_record(record).schema not in (None, definition.state_schema)
-        )
+        hooks = Hooks(self._machine, context, in_transaction, self.is_replica)
+        preparation = Preparation(self.definition, self._previous(), record, draft, hooks, budget)
+        return split_effects(preparation.run(), budget)
 
-        def migrating(retired_by: int, drops: int) -> Workspace:
-            own = old.with_marks(version, definition.marked_schema(version, retired_by))
-            schema = old if is_foreign else own
-            return Workspace(state, schema, defaults, drops, checks_writes=True)
-
-        if structure_of(record) != structure_of(self.record):
-            require_uncontradicted(self._defaults, draft.rows)
-        add(self._prepare_tasks(draft, record, context.time_ms))
-        # `migrate` may still read an index that its version retires.
-        add(drop_obsolete(final.indexes, draft.rows))
-        add(planning.end_index_sweeps(draft.rows, final.indexes))
-        if (origin := draft.rows.value(ORIGIN)) is not None:
-            start = partial(self._machine.on_new_cluster, context._replace(version=reached), origin)
-            workspace = migrating(reached, 1) if reached < version else self._in_force
-            run(start, reached, (DROP, ORIGIN), workspace)
-        for each in range(reached + 1, version + 1):
-            workspace = migrating(each - 1, definition.drops(each))
-            run(partial(self._migrate, each), each, (DEFINE, MIGRATED, VALUE, each), workspace)
-            if each < version:
-                transition.retire(workspace, each)
-        add(drop_obsolete(indexed, draft.rows))
-        add(planning.end_index_sweeps(draft.rows, indexed))
-        planning.require_no_backfill_of_retired(definition, draft.rows, self.record, record)
-        sweeps: list[Sweep] = []
-        if reached < version or structure_of(record) != structure_of(self.record):
-            is_conversion = is_typed(record) and not is_typed(self.record)
-            check = draft.row_check or self.row_check(draft.rows, record)
-            names = transition.finish(
-                new, definition.drops(version), check, checks_all=is_conversion
-            )
-            sweeps += [planning.deletion_sweep(draft.rows, name) for name in names]
-        if reached < version or record.schema != self.record.schema:
-            require_held_calls_fit(self.definition, draft.rows, self.record, record, budget.check)
-        if version == self._machine.version:  # An earlier version may lack the attribute.
-            access = Access(draft.rows, final.codec, budget.check, is_query=False)
-            add(Transaction(final, access).kept_defaults())
-        if record != self.record:
-            add(clear_marks(draft.rows, new, has_pending_arguments=_has_pending_arguments(record)))
-        # A leader of mosaik 0.11 would not maintain an unfinished index.
-        sliced = planning.index_sweeps(draft.rows, indexed) if is_typed(record) else {}
-        small = indexed.keys() - sliced.keys()
-        add(planning.start_sweeps(draft.rows, [*sweeps, *sliced.values()], context.time_ms))
-        builder = Transaction(final, Access(draft.rows, final.codec, budget.check, False))
-        builder.keep_indexes(IndexScope(final.indexes, version, small, small))
-        with closing(builder):
-            built = builder.changes()
-        add(built)
-        return split_effects(effects, budget)
-
-    def _prepare_tasks(self, draft: Draft, record: MachineRecord, now_ms: int) -> list[Change]:
-        """Return the changes that hold the tasks of a restored state, and add the periodic ones.
-
-        A command could add those too. But two clusters that have formed apart merge only if one has none.
-        """
-        rows, periods = draft.rows, self.definition.periods(record)
-        store = TaskStore(rows)
-        may_get_tasks = draft.follows_commands and bool(periods or self.definition.tasks)
-        if ORIGIN in rows.heads and (has_had_tasks(rows) or may_get_tasks):
-            lifecycle.hold(store, now_ms)
-        lifecycle.set_periods(store, lifecycle.changed_periods(store, periods), now_ms)
-        return store.undo()
-
-    def _migrate(self, version: int) -> None:
-        self._machine.migrate(version)
-        # `migrate` may have moved objects from a retired attribute to another one. Empty the retired
-        # attribute, or the rule that no mutable object is in two rows would fail the migration.
-        for name, attribute in self.definition.state.attributes.items():
-            is_retired = version <= retired_of(attribute.of) <= self.definition.drops(version)
-            if is_retired and attribute.index is None:
-                self.set(name, attribute.initial())
+    def _previous(self) -> InForce:
+        schema = self.schema or self.definition.row_schema(self.record)
+        return InForce(self.record, schema, self._defaults, self._in_force, self.commands)
 
     def stage(self, part: bytes) -> None:
         """Apply a part from `prepare`, but show nothing of it before `commit_staged`."""
@@ -867,10 +714,6 @@ class Runner:
     def may_hold_old_events(self) -> bool:
         """Return True while the history has restored events that may be of mosaik 0.9."""
         return self.history.compacted < self._old_events_revision
-
-
-def _has_pending_arguments(record: MachineRecord) -> bool:
-    return not call_defaults_of(record).keys() <= recorded_calls(record).keys()
 
 
 def _succeeded(result: int | None, changes: list[Change]) -> Evaluated:

@@ -9,7 +9,7 @@ import pytest
 from mosaik.errors import CodecError, ConfigError, Rejected, VersionNotInForce
 from mosaik.machines.machine.declarations.backfills import BackfillMethod
 from mosaik.machines.machine.declarations.schedule import timers_and_sequels
-from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.evaluation.preparation import Preparation
 from mosaik.machines.machine.rows.collection import Collection
 from mosaik.machines.machine.sweeps import planning, store
 from mosaik.machines.machine.sweeps.slices import PERIOD_MS, Slice
@@ -296,7 +296,7 @@ BUGS: dict[str, tuple[Callable[[], None], Change]] = {
     ),
     "skipped release leaves its backfill": (
         partial(_in_order, (3,)),
-        edits(Runner.prepare, "in_force < version", "False"),
+        edits(Preparation._run_hook, "version < target", "False"),
     ),
     "backfill reads a deleted field": (
         test_migration_cannot_start_a_backfill_and_retire_a_field,

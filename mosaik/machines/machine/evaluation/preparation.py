@@ -1,0 +1,269 @@
+"""`Preparation`: all that the leader does to the rows so that a record can come into force.
+
+Theory of operation
+-------------------
+It works on a draft while commands wait, and its effects appear together with the record. In order:
+
+1. The hooks run: `on_new_cluster` if a cluster has begun, and `migrate` for each new version.
+2. A `Transition` makes the rows fit the new schema, and the calls of timers and tasks are checked.
+3. Small indexes are built. Sweeps are started for large ones, and for retired values in large attributes.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, closing
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from mosaik.encoding.records import retired_of
+from mosaik.machines.machine.declarations.defaults import Defaults
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.evaluation.budget import Budget
+from mosaik.machines.machine.evaluation.commands_in_force import (
+    CommandsInForce,
+)
+from mosaik.machines.machine.evaluation.draft import Draft
+from mosaik.machines.machine.evaluation.effects import (
+    CommandEffects,
+    CommandStatus,
+)
+from mosaik.machines.machine.evaluation.held_calls import require_held_calls_fit
+from mosaik.machines.machine.evaluation.pending_defaults import (
+    clear_marks,
+    drop_unused,
+    require_uncontradicted,
+)
+from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
+from mosaik.machines.machine.evaluation.row_check import RowCheck, needs_row_check
+from mosaik.machines.machine.evaluation.transaction import Transaction
+from mosaik.machines.machine.evaluation.transition import Transition
+from mosaik.machines.machine.evaluation.workspace import Workspace
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex
+from mosaik.machines.machine.indexes.keeper import IndexScope, drop_obsolete
+from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
+from mosaik.machines.machine.sweeps import planning
+from mosaik.machines.machine.sweeps.backfills import complete_backfills
+from mosaik.machines.machine.sweeps.store import Sweep
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
+from mosaik.machines.machine.views.access import Access
+from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.retired import recorded_calls
+from mosaik.schema.recorded import call_defaults_of, is_typed, read_record, structure_of
+from mosaik.state_machine.protocol.context import ApplyContext
+
+#: The version up to which the rows are migrated.
+MIGRATED: Final = "@version"
+#: The argument of `on_new_cluster`, while that hook is due.
+ORIGIN: Final = "@origin"
+
+
+class InForce(NamedTuple):
+    """The record in force, and what the runner has derived from it. The `workspace` is that of commands."""
+
+    record: MachineRecord
+    schema: RowSchema
+    defaults: Defaults
+    workspace: Workspace
+    commands: CommandsInForce
+
+
+class Hooks(NamedTuple):
+    """The machine whose hooks run. `in_transaction` leads its attributes to the draft, in a version."""
+
+    machine: Any
+    context: ApplyContext
+    in_transaction: Callable[[int, Workspace], AbstractContextManager[Transaction]]
+    is_replica: bool
+
+
+class Preparation:
+    """The way from the record in force to another, or at the start of a cluster to the same."""
+
+    def __init__(
+        self,
+        definition: Definition,
+        old: InForce,
+        record: MachineRecord,
+        draft: Draft,
+        hooks: Hooks,
+        budget: Budget,
+    ) -> None:
+        self._definition = definition
+        self._old = old
+        self._record = record
+        self._draft = draft
+        self._rows = rows = draft.rows
+        self._hooks = hooks
+        self._budget = budget
+        self._effects = CommandEffects(CommandStatus.SUCCEEDED, None)
+        self._reached: int = rows.value(MIGRATED, 1)
+        self._schema = schema = definition.row_schema(record)
+        state = definition.state
+        self._final = Workspace(state, schema, read_defaults(state, schema), record.version)
+        # A record without a schema keeps no peer's code out, so only a harness may go by its own marks.
+        may_index = read_record(record).schema is not None or not hooks.is_replica
+        recorded = schema.stored.attributes if may_index else {}
+        self._indexes = {name: it for name, it in self._final.indexes.items() if name in recorded}
+        self._defaults = _defaults_before(definition, old, rows, record)
+
+    def run(self) -> CommandEffects:
+        """Advance the draft, and return the effects."""
+        old, record, rows = self._old.record, self._record, self._rows
+        migrates = self._reached < record.version
+        if is_other := structure_of(record) != structure_of(old):
+            require_uncontradicted(self._old.defaults, rows)
+        self._prepare_tasks()
+        # `migrate` may still read an index that its version retires.
+        self._keep_only(self._final.indexes)
+        state, check = self._definition.state, self._budget.check
+        transition = Transition(state, self._old.schema, self._defaults, rows, self._add, check)
+        self._run_hooks(transition)
+        self._keep_only(self._indexes)
+        planning.require_no_backfill_of_retired(self._definition, rows, old, record)
+        deletions = self._fit_rows(transition) if migrates or is_other else []
+        if migrates or record.schema != old.schema:
+            require_held_calls_fit(self._definition, rows, old, record, check)
+        if record.version == self._hooks.machine.version:  # An earlier one may lack the attribute.
+            self._add(self._final_transaction().kept_defaults())
+        if record != old:
+            is_pending = has_pending_arguments(record)
+            self._add(clear_marks(rows, self._schema, has_pending_arguments=is_pending))
+        self._add(planning.start_sweeps(rows, deletions, self._hooks.context.time_ms))
+        self._build_indexes()
+        return self._effects
+
+    def _add(self, changes: list[Change]) -> None:
+        self._rows.apply(changes)
+        self._effects.changes += changes
+
+    def _final_transaction(self) -> Transaction:
+        access = Access(self._rows, self._final.codec, self._budget.check, is_query=False)
+        return Transaction(self._final, access)
+
+    def _prepare_tasks(self) -> None:
+        """Hold the tasks of a restored state, and add the periodic ones.
+
+        A command could add those too. But two clusters that have formed apart merge only if one has none.
+        """
+        rows, periods = self._rows, self._definition.periods(self._record)
+        store, now_ms = TaskStore(rows), self._hooks.context.time_ms
+        may_get_tasks = self._draft.follows_commands and bool(periods or self._definition.tasks)
+        if ORIGIN in rows.heads and (has_had_tasks(rows) or may_get_tasks):
+            lifecycle.hold(store, now_ms)
+        lifecycle.set_periods(store, lifecycle.changed_periods(store, periods), now_ms)
+        self._add(store.undo())
+
+    # -- hooks --------------------------------------------------------------------------------------
+
+    def _run_hooks(self, transition: Transition) -> None:
+        reached, target = self._reached, self._record.version
+        if (origin := self._rows.value(ORIGIN)) is not None:
+            workspace = self._migrating(reached, 1) if reached < target else self._old.workspace
+            context = self._hooks.context._replace(version=reached)
+            self._run_hook(
+                lambda _: self._hooks.machine.on_new_cluster(context, origin), reached, workspace
+            )
+            self._add([(DROP, ORIGIN)])
+        for version in range(reached + 1, target + 1):
+            workspace = self._migrating(version - 1, self._definition.drops(version))
+            self._run_hook(partial(self._migrate, version), version, workspace)
+            self._add([(DEFINE, MIGRATED, VALUE, version)])
+            if version < target:
+                transition.retire(workspace, version)
+
+    def _migrating(self, retired_by: int, drops: int) -> Workspace:
+        definition, record, schema = self._definition, self._record, self._old.schema
+        # A group's first migration may run under the record of another member's code.
+        is_foreign = (
+            record.version == self._old.record.version
+            and is_typed(record)
+            and read_record(record).schema not in (None, definition.state_schema)
+        )
+        if not is_foreign:
+            marked = definition.marked_schema(record.version, retired_by)
+            schema = schema.with_marks(record.version, marked)
+        return Workspace(definition.state, schema, self._defaults, drops, checks_writes=True)
+
+    def _run_hook(
+        self, hook: Callable[[Transaction], None], version: int, workspace: Workspace
+    ) -> None:
+        target, machine = self._record.version, self._hooks.machine
+        with self._hooks.in_transaction(version, workspace) as transaction:
+            transaction.keep_indexes(IndexScope(workspace.indexes, version, self._indexes))
+            self._budget.check()
+            hook(transaction)
+            # A group that is still in its first migration has no rows to speak of.
+            if version < target or self._reached < target == self._old.record.version:
+                complete_backfills(self._definition, machine, transaction, self._old.commands.read)
+            changes = transaction.changes()
+        self._budget.check()
+        self._add(changes)
+        self._draft.event_revision += len(transaction.events)
+        self._effects.events += transaction.events
+
+    def _migrate(self, version: int, transaction: Transaction) -> None:
+        self._hooks.machine.migrate(version)
+        # `migrate` may have moved objects from a retired attribute to another one. Empty the retired
+        # attribute, or the rule that no mutable object is in two rows would fail the migration.
+        for name, attribute in self._definition.state.attributes.items():
+            is_retired = version <= retired_of(attribute.of) <= self._definition.drops(version)
+            if is_retired and attribute.index is None:
+                transaction.set(name, attribute.initial())
+
+    # -- rows and indexes ---------------------------------------------------------------------------
+
+    def _fit_rows(self, transition: Transition) -> list[Sweep]:
+        """Finish the transition, and return the deletions that it leaves."""
+        definition, old, record, rows = self._definition, self._old, self._record, self._rows
+        check = self._draft.row_check or row_check_before(definition, old, rows, record)
+        is_conversion = is_typed(record) and not is_typed(old.record)
+        drops = definition.drops(record.version)
+        names = transition.finish(self._schema, drops, check, checks_all=is_conversion)
+        return [planning.deletion_sweep(rows, name) for name in names]
+
+    def _keep_only(self, indexes: Mapping[str, DeclaredIndex]) -> None:
+        self._add(drop_obsolete(indexes, self._rows))
+        self._add(planning.end_index_sweeps(self._rows, indexes))
+
+    def _build_indexes(self) -> None:
+        # A leader of mosaik 0.11 would not maintain an unfinished index.
+        sweeps = planning.index_sweeps(self._rows, self._indexes) if is_typed(self._record) else {}
+        self._add(planning.start_sweeps(self._rows, sweeps.values(), self._hooks.context.time_ms))
+        small = self._indexes.keys() - sweeps.keys()
+        with closing(self._final_transaction()) as builder:
+            builder.keep_indexes(
+                IndexScope(self._final.indexes, self._record.version, small, small)
+            )
+            built = builder.changes()
+        self._add(built)
+
+
+def row_check_before(
+    definition: Definition, old: InForce, rows: Rows, record: MachineRecord
+) -> RowCheck | None:
+    """Return the check of the large attributes that must precede a record, if there is one."""
+    if not needs_row_check(definition, rows, old.record, record):
+        return None
+    return RowCheck(definition, _defaults_before(definition, old, rows, record), old.record, record)
+
+
+def _defaults_before(
+    definition: Definition, old: InForce, rows: Rows, record: MachineRecord
+) -> Defaults:
+    """Return the defaults for the work that precedes a record.
+
+    What that work leaves out of the rows is read under the record, so additions get its defaults.
+    """
+    if record == old.record:
+        return old.defaults
+    # A leader of mosaik 0.11 sets no marks.
+    kept = drop_unused(old.defaults, old.schema, rows) if is_typed(old.record) else old.defaults
+    new = read_defaults(definition.state, definition.row_schema(record)).attributes
+    added = {name: each for name, each in new.items() if name not in old.schema.stored.attributes}
+    return kept._replace(attributes={**added, **kept.attributes})
+
+
+def has_pending_arguments(record: MachineRecord) -> bool:
+    """Return True if a record has the default of an argument that is not in force."""
+    return not call_defaults_of(record).keys() <= recorded_calls(record).keys()
