@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from errno import EBADF
 from pathlib import Path
+from time import perf_counter
 from typing import Final
 
 from mosaik._system.files import open_file, read_at, write_at
@@ -38,6 +39,17 @@ _TAG_BYTES: Final = 16
 #: zlib gives up the interpreter lock for more bytes, and a busy thread may then keep it for milliseconds.
 _CRC_BYTES: Final = 5 << 10
 _CONTEXT: Final = b"page"
+#: The most seconds that one read or write counts. The whole process may have been paused in it.
+_LONGEST_WAIT: Final = 0.02
+
+
+class _Waits(threading.local):
+    """The seconds that a thread has waited for reads and writes, and then for the interpreter lock."""
+
+    seconds = 0.0
+
+
+page_waits: Final = _Waits()
 
 
 class UnreadablePage(StorageError):
@@ -99,11 +111,13 @@ class PageFile:
     def read(self, extent: bytes) -> bytes:
         """Return the page for which `write` has returned an extent, or raise `UnreadablePage`."""
         block, size = _POSITION.unpack_from(extent)
+        started = perf_counter()
         try:
             with self._seeking:
                 data = read_at(self._descriptor, size, block * _BLOCK)
         except OSError as error:
             raise self._condemn(f"block {block} cannot be read: {error.strerror}") from error
+        page_waits.seconds += min(perf_counter() - started, _LONGEST_WAIT)
         page = data if self._key is None else self._key.decrypt(data, _CONTEXT)
         if page is None or self._checksum(data) != extent[_POSITION.size :]:
             raise self._condemn(f"block {block} fails its checksum")
@@ -124,10 +138,15 @@ class PageFile:
         self._is_writable = False
         self.on_fault = lambda: None
 
+    def truncate(self) -> None:
+        """Give back the room of a retired file. Deleting it does not, while a traceback keeps it open."""
+        if self._descriptor >= 0:
+            os.ftruncate(self._descriptor, 0)
+
     def error(self) -> UnreadablePage:
         """Return the error for the `fault`."""
         message = f"the file of rows {self.path} is corrupt: {self.fault}"
-        remedy = "The node rebuilds it from its snapshot and log"
+        remedy = 'The node rebuilds it. If this recurs, check the disk, or set rows = "memory"'
         return UnreadablePage(f"{message}. {remedy}", is_transient=True)
 
     def _condemn(self, fault: str) -> UnreadablePage:
@@ -163,10 +182,11 @@ class PageFile:
     def _write_blocks(self, block: int, data: bytes) -> None:
         if self._descriptor < 0:
             self._create()
-        done = 0
+        done, started = 0, perf_counter()
         with self._seeking:
             while done < len(data):
                 done += write_at(self._descriptor, data[done:], block * _BLOCK + done)
+        page_waits.seconds += min(perf_counter() - started, _LONGEST_WAIT)
 
     def _create(self) -> None:
         for directory in reversed([each for each in self.path.parents if not each.exists()]):

@@ -25,7 +25,7 @@ import logging
 import os
 import shutil
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -114,6 +114,7 @@ class RowFiles:
         self._keys: Final = opened.store.keys[:1]
         self._store: Final = opened.recovered.hard_state.store
         self._pins: list[object] = []
+        self._corrupt: Final[list[PageFile]] = []
         self._job: asyncio.Task[None] | None = None
         self._has_garbage = self._is_wanted = False
         #: The applied index and bytes at the last checkpoint, and its size.
@@ -156,6 +157,7 @@ class RowFiles:
         self._port.activity.record("rows_corrupt", "the file of rows is corrupt", logging.ERROR)
         self._applier.readable_from = max(self._applier.readable_from, self._applier.applied)
         self._host.suspend()
+        self._corrupt.append(file)
         self.renew()
         self._reopen(error)
 
@@ -248,6 +250,9 @@ class RowFiles:
 
     async def _clean(self) -> None:
         self._has_garbage = False
+        while self._corrupt:
+            with suppress(OSError):
+                await run_io(self._root, self._corrupt.pop().truncate)
         await self._pin([])
         for directory in await self._directories():
             if directory != self.file.path.parent:

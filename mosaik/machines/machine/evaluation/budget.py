@@ -1,7 +1,8 @@
 """The limit on the time for which a command or a query may hold the event loop.
 
 It counts the thread's CPU time, so a busy or paused host fails no command. Full garbage collections are left
-out, because their length depends on the rest of the process.
+out, because their length depends on the rest of the process. Waiting for the file of rows counts too, because
+a scan may spend nearly all its time on that.
 """
 
 import gc
@@ -11,6 +12,7 @@ from math import inf
 from typing import Final
 
 from mosaik.errors import TimeLimitExceeded
+from mosaik.storage.page_file import page_waits
 
 #: The least limit, in seconds. The first call of a method may have to import a module.
 _MIN_SECONDS: Final = 0.1
@@ -30,18 +32,18 @@ def _count_collection(phase: str, info: dict[str, int]) -> None:
         _collections.seconds += time.thread_time() if phase == "stop" else -time.thread_time()
 
 
-def _cpu_seconds() -> float:
-    return time.thread_time() - _collections.seconds
+def _spent_seconds() -> float:
+    return time.thread_time() - _collections.seconds + page_waits.seconds
 
 
 class Budget:
-    """A limit on CPU time from now on: a quarter of the election timeout, or by default none."""
+    """A limit on the time spent from now on: a quarter of the election timeout, or by default none."""
 
     def __init__(self, election_timeout: float = inf) -> None:
         if _count_collection not in gc.callbacks:
             gc.callbacks.append(_count_collection)
         self._seconds: Final = max(election_timeout / 4, _MIN_SECONDS)
-        self._cpu_end: Final = _cpu_seconds() + self._seconds
+        self._end: Final = _spent_seconds() + self._seconds
         #: Reading the CPU time is a system call. Before this time, the budget cannot have run out.
         self._check_from = time.perf_counter() + self._seconds
         self.is_exhausted = False
@@ -55,7 +57,7 @@ class Budget:
         if not self.is_exhausted:
             if (now := time.perf_counter()) < self._check_from:
                 return
-            if (left := self._cpu_end - _cpu_seconds()) > 0:
+            if (left := self._end - _spent_seconds()) > 0:
                 self._check_from = now + left
                 return
             self.is_exhausted = True

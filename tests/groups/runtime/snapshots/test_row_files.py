@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import shutil
+import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
@@ -16,10 +17,17 @@ import pytest
 from mosaik import Network, SnapshotPolicy
 from mosaik.admin.reset import apply_reset, plan_reset
 from mosaik.config import MIN_ROW_MEMORY
-from mosaik.errors import CommandFailed, ConfigError, GroupTerminated, QueryOffline
+from mosaik.errors import (
+    CommandFailed,
+    ConfigError,
+    GroupTerminated,
+    QueryOffline,
+    TimeLimitExceeded,
+)
 from mosaik.groups.runtime.snapshots import row_files
 from mosaik.groups.runtime.snapshots.row_files import RowFiles
 from mosaik.groups.status import problems
+from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator
 from mosaik.machines.machine.replication.leader.tip import Tip
@@ -291,6 +299,47 @@ async def test_full_disk_is_reported_and_fails_no_command(node: Node) -> None:
     await node.write(3)
     assert "rows_not_written" not in await node.problems()
     await node.compare()
+
+
+async def test_query_that_waits_for_a_slow_disk_meets_its_time_limit(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_at = vars(page_file)["read_at"]
+
+    def read_slowly(*arguments: int) -> Any:
+        time.sleep(0.02)
+        return read_at(*arguments)
+
+    monkeypatch.setattr(page_file, "read_at", read_slowly)
+    monkeypatch.setattr(node.machine._mosaik_runner, "_query_budget", partial(Budget, 0.4))
+    with pytest.raises(TimeLimitExceeded):
+        await node.group.query(Shop.digest())
+
+
+async def test_corrupt_file_that_is_still_open_takes_no_room(node: Node) -> None:
+    [path] = node.rows.rglob("pages")
+    file = node.group._running.row_files.file
+    flip_bits(node.directory)
+    with suppress(QueryOffline):
+        await node.group.query(Shop.digest())
+    await until(lambda: not path.exists())
+    assert not os.fstat(file._descriptor).st_size
+
+
+async def test_leader_that_replays_its_log_after_a_bad_page_hands_over(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running = node.group._running
+    applier, leader = running.host.applier, running.host.leader
+    monkeypatch.setattr(applier, "_fill_buffer", lambda: False)
+    monkeypatch.setattr(running.port, "resign", resign := Mock())
+    flip_bits(node.directory)
+    with suppress(QueryOffline):
+        await node.group.query(Shop.digest())
+    await until(lambda: not applier.applied and running.view and running.view.is_leader)
+    leader.submit([b""], Mock(), is_forwarded=True)
+    running.port.wake()
+    await until(lambda: resign.called)
 
 
 async def test_reset_deletes_the_directory(node: Node) -> None:

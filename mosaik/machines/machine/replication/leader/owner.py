@@ -101,7 +101,7 @@ class MachineLeader:
     def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
         if not self.evaluator.has_work or self._owes_pause or now < self._paused_until:
             return None
-        if self._applier.is_suspended:
+        if self._applier.is_rebuilding:
             self._resign_for_ready_member(core.view.term)
         position = core.next_position(now, wall_ms)
         proposal = self.evaluator.step(position, now, self._port.settings)
