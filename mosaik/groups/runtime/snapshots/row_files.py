@@ -127,7 +127,7 @@ class RowFiles:
 
     def _use(self, directory: Path) -> PageFile:
         file = PageFile(directory / "pages", next(iter(self._keys), None))
-        file.on_fault = partial(self._loop.call_soon_threadsafe, self._on_fault, file)
+        file.on_fault = lambda: self._loop.call_soon_threadsafe(self._on_fault, file)
         self._paging.use(file, self._memory)
         return file
 

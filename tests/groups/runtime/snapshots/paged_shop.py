@@ -64,7 +64,7 @@ class Shop(Machine, name="paged-shop"):
 
 def with_tiny_pages() -> Shop:
     """Return the machine for a node in a process of its own."""
-    vars(paged)["_PAGE_BYTES"] = 500
+    paged.__dict__["_PAGE_BYTES"] = 500
     return Shop()
 
 

@@ -167,8 +167,13 @@ async def test_bad_page_during_the_replay_is_rebuilt(node: Node) -> None:
     await node.checkpoint()
     await node.write(3)
     resume = RunnerPaging.resume
+
+    def resume_and_corrupt(*arguments: Any) -> None:
+        resume(*arguments)
+        flip_bits(node.directory)
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(RunnerPaging, "resume", lambda *it: [resume(*it), flip_bits(node.directory)])
+        patch.setattr(RunnerPaging, "resume", resume_and_corrupt)
         await node.start()
     await node.compare("rows_resumed", "rows_corrupt")
 
