@@ -15,11 +15,11 @@ import msgspec
 from mosaik.machines.machine.rows.collection import Cell, Collection, Columns, Row
 from mosaik.machines.machine.rows.pool import Page, PagePool
 
-#: With the overhead of encryption, a page of this size still fits into two blocks of the file.
-_PAGE_BYTES: Final = 8000
+#: With the overhead of encryption, a page of this size still fits into one block of the file.
+_PAGE_BYTES: Final = 4000
 #: A page with so few rows may be this many times as large. It keeps the list of pages short.
 _FEW_ROWS: Final = 8
-_LARGE_FACTOR: Final = 4
+_LARGE_FACTOR: Final = 8
 _PAGE_ROWS: Final = 256
 #: About what encoding adds to the lengths of a row's place, key and value.
 _FRAMING_BYTES: Final = 10

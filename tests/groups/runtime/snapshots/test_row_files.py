@@ -104,6 +104,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 async def test_deleted_directory_loses_nothing(node: Node) -> None:
     await node.checkpoint()
     await node.write(2)
+    assert not (await node.group.inspect()).log.pruned_index
     await node.stop()
     shutil.rmtree(node.rows)
     await node.start()
