@@ -30,7 +30,7 @@ from mosaik.storage import page_file
 from mosaik.storage.page_file import PageFile
 from tests.groups.fakes import KEY, fast
 from tests.groups.runtime.snapshots.paged_shop import Shop, flip_bits
-from tests.planting import edits, skips
+from tests.planting import Change, edits, skips
 from tests.waiting import until
 
 
@@ -210,7 +210,7 @@ async def test_migration_that_swallows_a_bad_page_runs_again(node: Node) -> None
     await node.compare("rows_corrupt")
 
 
-BUGS = {
+BUGS: dict[Any, Change] = {
     test_migration_that_swallows_a_bad_page_runs_again: edits(
         Evaluator._must_wait, "pool.file.fault", "False"
     ),

@@ -17,7 +17,7 @@ from mosaik.machines.machine.rows.store import COPY_KEYS, DEFINE, DELETE, INDEXE
 from mosaik.primitives.encryption import EncryptionKey
 from mosaik.storage import page_file
 from mosaik.storage.page_file import PageFile, UnreadablePage
-from tests.planting import edits, returns
+from tests.planting import Change, edits, returns
 
 LIMIT = 20_000
 
@@ -95,7 +95,7 @@ def test_lost_write_is_unreadable(pool: PagePool) -> None:
                 file.read(extent)
 
 
-BUGS = {
+BUGS: dict[Any, Change] = {
     test_written_page_is_not_changed_in_place: edits(PagePool.store, "page.owner = None", "pass"),
     test_lost_write_is_unreadable: returns(PageFile._checksum, b""),
     test_forks_and_checkpoints_equal_rows_in_memory: edits(
