@@ -38,7 +38,7 @@ from mosaik.storage import page_file
 from mosaik.storage.page_file import PageFile
 from tests.groups.fakes import KEY, fast
 from tests.groups.runtime.snapshots.paged_shop import Shop, flip_bits
-from tests.planting import edits, skips
+from tests.planting import Change, edits, skips
 from tests.waiting import until
 
 
@@ -112,6 +112,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 async def test_deleted_directory_loses_nothing(node: Node) -> None:
     await node.checkpoint()
     await node.write(2)
+    assert not (await node.group.inspect()).log.pruned_index
     await node.stop()
     shutil.rmtree(node.rows)
     await node.start()
@@ -217,7 +218,7 @@ async def test_migration_that_swallows_a_bad_page_runs_again(node: Node) -> None
     await node.compare("rows_corrupt")
 
 
-BUGS = {
+BUGS: dict[Any, Change] = {
     test_migration_that_swallows_a_bad_page_runs_again: edits(
         Evaluator._must_wait, "pool.file.fault", "False"
     ),
