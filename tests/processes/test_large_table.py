@@ -1,5 +1,7 @@
 """Three processes import, index, backfill and export a table under a steady writer.
 
+In the run that kills the leader in each phase, two of them keep their rows in a file.
+
 ``MOSAIK_TEST_ROWS=300000 pytest -s`` runs it at full size, and prints the writer's longest waits.
 """
 
@@ -113,6 +115,8 @@ def write_files(cluster: Cluster) -> Path:
 @pytest.mark.parametrize("kills", [False, True])
 async def test_no_write_fails_and_each_row_is_handled_once(tmp_path: Path, kills: bool) -> None:
     cluster = Cluster(tmp_path, machine=f"{MODULE}:Audit", consensus={"auto_upgrade": False})
+    for node in cluster.nodes[1:] if kills else ():
+        node.settings["storage"] |= {"rows": "file", "row_memory": 100 * ROWS}
     rows, out = write_files(cluster), tmp_path / "out"
     async with cluster, cluster.client() as client, asyncio.TaskGroup() as tasks:
         service = Service(cluster, client, kills=kills)

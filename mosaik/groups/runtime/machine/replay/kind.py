@@ -20,11 +20,10 @@ from mosaik.state_machine.protocol.state_machine import internals_of
 class ReplayKind:
     """Replicates a machine by running its commands on every member."""
 
-    paging: Final = None
-
     def __init__(self, machine: AnyMachine) -> None:
         self.machine: Final = machine
         self.code: Final = MachineCode(machine)
+        self.paging: Final = None
 
     def create_executor(
         self, group: bytes, sessions: SessionTable, isolation: Isolation, counts: CommandCounts
