@@ -24,6 +24,7 @@ from mosaik.testing import Cluster
 from mosaik.transport.address import HostPort
 from tests.groups.runtime.post_office import Office
 from tests.groups.runtime.snapshots import harness
+from tests.groups.upgrades.releases import backfill, release
 from tests.monitoring.endpoint import WAITING, Vault, join
 
 pytestmark = [
@@ -119,6 +120,20 @@ async def test_page_counts_tasks(page: Page) -> None:
         await page.goto(f"http://{network.monitoring_address}/")
         await expect(page.get_by_role("region", name="Tasks")).to_contain_text(
             "Waiting1Running0Failed0"
+        )
+
+
+async def test_page_shows_how_far_a_backfill_has_come(page: Page) -> None:
+    shop = release(backfill("1 / (row.cents - 40)"))
+    async with (
+        Network("test", monitoring="127.0.0.1:0") as network,
+        harness.join(network, shop(), "memory") as group,
+    ):
+        await group.execute(shop.run("for it in range(100): self.orders[str(it)] = Order(it)"))
+        await group.execute(shop.run("self.context.start(Shop.each(), key='k')"))
+        await page.goto(f"http://{network.monitoring_address}/")
+        await expect(page.get_by_role("region", name="Work on all rows")).to_contain_text(
+            "Backfill each 40 of 100 rowsStopped: it raised ZeroDivisionError at Shop.orders['40']"
         )
 
 
