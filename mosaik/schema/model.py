@@ -234,6 +234,22 @@ def unions_within(of: Type) -> Iterator[Type]:
             yield from unions_within(argument)
 
 
+def bound_type(of: Type, arguments: tuple[Type, ...]) -> Type:
+    """Return the type of a generic class's field with the type arguments in place."""
+    if not arguments:
+        return of
+    bound: list[Alternative] = []
+    for each in of:
+        if isinstance(each, Variable):
+            bound += arguments[each.position]
+        elif isinstance(each, Container | Reference):
+            inner = tuple(bound_type(it, arguments) for it in each.arguments)
+            bound.append(replace(each, arguments=inner))
+        else:
+            bound.append(each)
+    return tuple(bound)
+
+
 def tag_of(alternative: Alternative) -> str:
     """Return the tag of the class that an alternative names, or ""."""
     if isinstance(alternative, Constant):

@@ -11,20 +11,18 @@ from math import isfinite
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from mosaik.encoding.clocks import show_clock
 from mosaik.encoding.wire_type import TAG_FIELD
 from mosaik.primitives.ids import Digest
 from mosaik.schema.model import (
     ANY,
-    Alternative,
     ClassKind,
     Container,
     Reference,
     StateSchema,
     Type,
-    Variable,
+    bound_type,
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS
 from mosaik.state.values import EnumMember, Record
@@ -78,7 +76,8 @@ class Plain:
         if record not in self._fields:
             fields = self.schema.classes[record.name].fields.items()
             self._fields[record] = {
-                field.label or name: _bound(field.type, record.arguments) for name, field in fields
+                field.label or name: bound_type(field.type, record.arguments)
+                for name, field in fields
             }
         return self._fields[record]
 
@@ -164,17 +163,3 @@ def entry_types(of: Type) -> tuple[Type, Type]:
 def _containers(of: Type, *, mappings: bool) -> list[Container]:
     containers = (each for each in of if isinstance(each, Container))
     return [each for each in containers if (CONTAINERS[each.name] <= MAPPINGS) == mappings]
-
-
-def _bound(of: Type, arguments: tuple[Type, ...]) -> Type:
-    """Replace the variables in the type of a generic class's field."""
-    bound: list[Alternative] = []
-    for each in of:
-        if isinstance(each, Variable):
-            bound += arguments[each.position]
-        elif isinstance(each, Container | Reference):
-            inner = tuple(_bound(part, arguments) for part in each.arguments)
-            bound.append(replace(each, arguments=inner))
-        else:
-            bound.append(each)
-    return tuple(bound)

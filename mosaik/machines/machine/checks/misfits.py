@@ -24,6 +24,7 @@ from mosaik.schema.model import (
     StateSchema,
     Type,
     Variable,
+    bound_type,
     class_tag,
 )
 from mosaik.schema.subtyping import CONTAINERS, MAPPINGS, steps_of
@@ -210,7 +211,7 @@ class Inspector:
         for at, (name, part) in enumerate(given.items()):
             if (field := fields.get(name)) is None:
                 found[value, at] = Misfit(f"another key in {label}", is_promotion=True)
-            declared = _ANYTHING if field is None else _bound(field.type, of.arguments)
+            declared = _ANYTHING if field is None else bound_type(field.type, of.arguments)
             yield (value, len(given) + at), part, declared, f"{label}.{name}"
 
     def _fields(
@@ -231,7 +232,7 @@ class Inspector:
             path = self._label(tag, name)
             if field is None and not cls.has_room and name not in header.fields:
                 found[value, "field", name] = Misfit(f"the attribute {path}")
-            declared = _ANYTHING if field is None else _bound(field.type, arguments)
+            declared = _ANYTHING if field is None else bound_type(field.type, arguments)
             yield (value, name), part, declared, path
 
 
@@ -253,19 +254,3 @@ def _has_value(cls: Class, value: Any) -> bool:
     if cls.kind is ClassKind.FLAG and isinstance(value, int):
         return not value & ~reduce(int.__or__, (int(it) for it in values if it.isdigit()), 0)
     return ("" if value is None else repr(value)) in values
-
-
-def _bound(of: Type, arguments: tuple[Type, ...]) -> Type:
-    """Return the type of a generic class's field with the type arguments in place."""
-    if not arguments:
-        return of
-    bound: list[Alternative] = []
-    for each in of:
-        if isinstance(each, Variable):
-            bound += arguments[each.position]
-        elif isinstance(each, Container | Reference):
-            inner = tuple(_bound(it, arguments) for it in each.arguments)
-            bound.append(replace(each, arguments=inner))
-        else:
-            bound.append(each)
-    return tuple(bound)
