@@ -343,9 +343,6 @@ class ReferenceOffice:
                 return "CommandFailed", run.token
             case Action.SPIN:
                 return TOO_SLOW
-            case Action.DONATE if release.version > 1 and self._version != 2:
-                self._ledger.counts["writes beyond the version"] += 1
-                return REFUSED if self._version < 2 else _MISFIT
             case Action.LOOK:
                 pass
             case Action.REFUND:
@@ -384,6 +381,10 @@ class ReferenceOffice:
             if stored.pop(addition, None) not in (None, self._defaults.recorded.get(addition)):
                 self._ledger.counts["writes of an addition refused"] += 1
                 return REFUSED
+        # The seat is checked first, so it decides the error of a command that has both faults.
+        if action == Action.DONATE and release.version > 1 and self._version != 2:
+            self._ledger.counts["writes beyond the version"] += 1
+            return REFUSED if self._version < 2 else _MISFIT
         self._ledger.counts["writes of an addition"] += (row, waiting, is_box) != (
             seat.row,
             state.waiting,
