@@ -144,7 +144,7 @@ class Monitor:
             await _in_slices(groups, lambda each: replies.extend(each.mesh.statuses.ask()))
             await PeerStatuses.wait(replies)
         reports: list[GroupReport] = []
-        await _in_slices(groups, lambda each: reports.append(build_report(each)))
+        await _in_slices(groups, lambda each: reports.append(build_report(each, is_public=True)))
         if group:
             return replace(self._last, groups=tuple(reports))
         totals, running = self._roster.partial_totals()
@@ -202,7 +202,9 @@ class Monitor:
         totals, running = self._roster.partial_totals()
         for each in running:
             totals.add(each)
-        return self._complete([build_report(each) for each in self._roster.groups()], totals)
+        return self._complete(
+            [build_report(each, is_public=True) for each in self._roster.groups()], totals
+        )
 
     def _request(self, request: _Request) -> Future[NodeStatus]:
         with self._lock:

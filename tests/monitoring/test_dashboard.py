@@ -133,8 +133,9 @@ async def test_page_shows_how_far_a_backfill_has_come(page: Page) -> None:
         await group.execute(shop.run("self.context.start(Shop.each(), key='k')"))
         await page.goto(f"http://{network.monitoring_address}/")
         await expect(page.get_by_role("region", name="Work on all rows")).to_contain_text(
-            "Backfill each 40 of 100 rowsStopped: it raised ZeroDivisionError at Shop.orders['40']"
+            "Backfill each 40 of 100 rowsStopped"
         )
+        assert "'40'" not in await page.content()
 
 
 async def test_charts_and_log_extent_follow_the_commands(page: Page) -> None:

@@ -17,8 +17,8 @@ from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.tasks import task_health
 from mosaik.groups.runtime.timers import list_sweeps
-from mosaik.groups.status.pending import describe_pending
-from mosaik.groups.status.problems import find_problems, is_disabled, own_problems
+from mosaik.groups.status.pending import WITHHELD, describe_pending
+from mosaik.groups.status.problems import find_problems, is_disabled, own_problems, problem
 from mosaik.groups.status.reports import (
     AttributeSize,
     GroupReport,
@@ -55,14 +55,20 @@ async def inspect_group(running: RunningGroup) -> GroupReport:
     return build_report(running)
 
 
-def build_report(running: RunningGroup) -> GroupReport:
-    """Build the report of a group from memory. It uses the members' replies only if they are recent."""
+def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupReport:
+    """Build the report of a group from memory. It uses the members' replies only if they are recent.
+
+    One that `is_public` is for readers without a key, and so quotes the key of no row.
+    """
     applier, view, machine = running.host.applier, _current_view(running), running.machine
     members = _member_reports(running, view)
     inventory = running.snapshots.inventory
     snapshot_url = inventory.archive.store.url if inventory is not None else ""
     size = StateSize() if applier.is_suspended else internals_of(machine).measure()
-    pending_changes, pending_reason = describe_pending(running, view)
+    pending_changes, pending_reason = describe_pending(running, view, is_public=is_public)
+    sweeps = list_sweeps(running)[:100]
+    if is_public:
+        sweeps = [replace(each, fault=WITHHELD) if each.fault else each for each in sweeps]
     tasks = task_health(running)
     paging = None if applier.is_suspended else running.host.kind.paging
     report = GroupReport(
@@ -116,11 +122,15 @@ def build_report(running: RunningGroup) -> GroupReport:
         row_file_bytes=running.row_files.file.size if running.row_files else None,
         idempotency_keys=running.host.count_keys(),
         tasks=None if tasks is None else tasks.counts,
-        sweeps=tuple(list_sweeps(running)[:100]),
+        sweeps=tuple(sweeps),
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )
-    return replace(report, problems=find_problems(running, view, report, tasks))
+    problems = find_problems(running, view, report, tasks)
+    if is_public:
+        unnamed = problem("schema_failed", cause=f"the upgrade has failed: {WITHHELD}")
+        problems = tuple(unnamed if each.code == unnamed.code else each for each in problems)
+    return replace(report, problems=problems)
 
 
 def _count_clients(running: RunningGroup, before: float) -> dict[str, int]:
@@ -139,7 +149,7 @@ def describe_to_peer(running: RunningGroup) -> StatusReply:
         commit_index=running.state.commit_index,
         applied=running.host.applier.applied,
         has_quorum=_has_quorum(running, view),
-        problems=tuple(problem.code for problem in islice(own_problems(running, view), 16)),
+        problems=tuple(each.code for each in islice(own_problems(running, view), 16)),
         match_indices=tuple(matches[:MAX_STATUS_MEMBERS]),
         draining=running.state.draining.value,
         old_key_uses=old_key_uses(running),

@@ -5,9 +5,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 import pytest
 
 from mosaik.errors import CodecError, ConfigError, DuplicateKey, VersionNotInForce
+from mosaik.groups.status import build_report
 from mosaik.machines.machine.declarations.state import DeclaredState
 from mosaik.machines.machine.evaluation.stale_rows import StaleHeaders
 from mosaik.machines.machine.replication.leader.readiness import Readiness
@@ -184,6 +186,11 @@ async def filled_node(nodes: Nodes, *changes: Edit) -> Node:
     return node
 
 
+def shows_only_operators(node: Node, key: str) -> bool:
+    reports = (build_report(node.group._running, is_public=each) for each in (False, True))
+    return [repr(key).encode() in msgspec.json.encode(each) for each in reports] == [True, False]
+
+
 async def test_duplicate_stops_only_the_index_until_a_command_removes_it(nodes: Nodes) -> None:
     node = await filled_node(nodes, FAX)
     await group.run(node, "self.orders['400'].cents = 3")
@@ -193,6 +200,7 @@ async def test_duplicate_stops_only_the_index_until_a_command_removes_it(nodes: 
     report = await node.group.inspect()
     assert [(it.kind, it.name, it.done) for it in report.sweeps] == [("index", "by", 400)]
     assert "schema_work_stopped" in [it.code for it in report.problems]
+    assert shows_only_operators(node, "400")
     with pytest.raises(VersionNotInForce, match=r"being built \(400 of 600 rows"):
         await group.read(node, "self.by")
     with pytest.raises(ConfigError, match="mosaik's own"):
@@ -220,6 +228,7 @@ async def test_commands_go_on_while_the_leader_checks_the_rows(
     for attempt in upgrade, node.group.upgrade():
         with pytest.raises(VersionNotInForce, match=r"orders\['7'\] holds None"):
             await attempt
+    assert shows_only_operators(node, "7")
     await group.run(node, "del self.orders['7']")
     await node.group.upgrade()
     assert not (await node.group.inspect()).pending_changes
@@ -249,6 +258,7 @@ async def test_stopped_backfill_holds_up_a_version_until_an_operator_acts(
     with pytest.raises(VersionNotInForce, match=r"ZeroDivisionError at Shop\.orders\['50'\]"):
         await node.group.upgrade()
     assert "backfill_stopped" in [it.code for it in (await node.group.inspect()).problems]
+    assert shows_only_operators(node, "50")
     assert await node.group.retry_timer("k")
     assert not await node.group.retry_timer("other")
     if is_cancelled:

@@ -21,7 +21,8 @@ class SweepReport(msgspec.Struct, frozen=True, kw_only=True):
         name: That of the index or the backfill, or for a deletion of the attribute.
         done: The rows that it has visited.
         total: The rows that it expects to visit. Commands may add and remove some meanwhile.
-        fault: Why it is stopped, with the key of the row. Empty while it runs.
+        fault: Why it is stopped, with the key of the row, which the monitoring endpoint withholds. Empty
+            while it runs.
     """
 
     kind: str
