@@ -420,7 +420,7 @@ BUGS: dict[str, tuple[Change, Callable[[], None]]] = {
         partial(_waits, "field", "task"),
     ),
     "ignores timers": (
-        edits(held_calls._held_calls, "timers_in(rows)", "()"),
+        edits(held_calls._held_calls, "timers_and_sequels(rows)", "()"),
         partial(_waits, "member", "timer"),
     ),
     "ignores defaults": (
