@@ -146,6 +146,8 @@ def content(value: Any) -> Any:
         parts = msgspec.structs.asdict(value)
     elif cls is SignedPeerEntry:
         parts = {"entry": value.entry, "raw": value.raw}
+    elif cls is dict:
+        parts = value
     elif issubclass(cls, list | tuple):
         parts = {**parts, **dict(enumerate[Any](value))}
     elif not dataclasses.is_dataclass(cls):
