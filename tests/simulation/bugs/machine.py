@@ -22,6 +22,7 @@ from mosaik.machines.machine.replication.leader.tip import Tip
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.replication.migration_parts import StagedParts
 from mosaik.machines.machine.rows.store import Rows
+from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import FinishRun
 from mosaik.primitives.entry import EntryKind
 from tests.planting import edits, returns, skips
@@ -165,6 +166,7 @@ def failed_timer_is_dropped(patch: pytest.MonkeyPatch) -> None:
 @machine_bug(Property.TASK_RUN, seeds=3)
 def rejected_command_keeps_its_tasks(patch: pytest.MonkeyPatch) -> None:
     """Only its other effects are discarded."""
+    patch.setattr(f"{Runner.__module__}.lifecycle", lifecycle, raising=False)
     edits(
         Runner._evaluate,
         "self._encode_result(detach(rejection))",
