@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from mosaik._util.entry_points import load_entry_point
 from mosaik._util.validation import nearest
 from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import ConfigError, StorageError, StorageUnavailable
@@ -253,7 +254,7 @@ def _load(point: EntryPoint) -> Plugin[Any]:
     """Import the plugin of an entry point."""
     source = _source(point)
     try:
-        plugin = point.load()
+        plugin = load_entry_point(point)
         if isinstance(plugin, type):
             plugin = plugin_of_class(point.name, plugin)
     except Exception as error:  # A third-party module may raise anything.

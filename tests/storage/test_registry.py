@@ -80,6 +80,23 @@ def test_third_party_backend_opens_and_is_listed(install: Install, tmp_path: Pat
     assert found.problem == ""
 
 
+def test_package_of_a_plugin_is_imported_before_its_module_is_locked(
+    install: Install, tmp_path: Path
+) -> None:
+    install("toy-store", "toy_package.store")
+    package = tmp_path / "toy-store" / "toy_package"
+    package.mkdir()
+    package.joinpath("store.py").write_text(TOY)
+    package.joinpath("__init__.py").write_text(
+        "import importlib, threading\n"
+        "other = threading.Thread(target=importlib.import_module, args=['toy_package.store'])\n"
+        "other.start()\n"
+        "other.join(20)\n"
+        "assert not other.is_alive(), 'another thread waits for the module'\n"
+    )
+    open_storage(f"toy://{tmp_path}/data", peer=PEER).close()
+
+
 def test_duplicate_scheme_error_names_both_distributions(install: Install) -> None:
     install("toy-one", "toy_b")
     install("toy-two", "toy_c")

@@ -159,10 +159,11 @@ async def _perform(
 
 
 async def _describe_state(group: Group[Any, Any, Any], machine: StateMachine[Any, Any, Any]) -> Any:
-    from mosaik.testing.checks.agreement import describe_state  # Only tests send this request.
-
     running = group._running  # pyright: ignore[reportPrivateUsage]
-    while True:
+    await running.requests.catch_up()
+    while running.host.applier.is_suspended:  # A restore may have begun since the barrier.
         await running.requests.catch_up()
-        if not running.host.applier.is_suspended:  # A restore may have begun since the barrier.
-            return msgspec.to_builtins(describe_state(machine, running.host.applier.applied))
+    # Only tests send this request. Until the store is open, another thread may be importing this package.
+    from mosaik.testing.checks.agreement import describe_state
+
+    return msgspec.to_builtins(describe_state(machine, running.host.applier.applied))

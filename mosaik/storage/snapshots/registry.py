@@ -5,6 +5,7 @@ from importlib.metadata import MetadataPathFinder, entry_points
 from pathlib import Path
 from typing import Final
 
+from mosaik._util.entry_points import load_entry_point
 from mosaik._util.validation import did_you_mean
 from mosaik.errors import ConfigError, SnapshotUnavailable, StorageError
 from mosaik.storage.snapshots.contract import SnapshotStore
@@ -58,7 +59,7 @@ def _load(scheme: str) -> Callable[..., SnapshotStore]:
         )
     (point,) = points.values()
     try:
-        factory: Callable[..., SnapshotStore] = point.load()
+        factory: Callable[..., SnapshotStore] = load_entry_point(point)
     except Exception as error:  # a module may raise anything on import
         raise SnapshotUnavailable(
             f"the snapshot store {scheme!r} cannot be loaded from {point.value}: {error}. "
