@@ -38,6 +38,7 @@ from mosaik.schema.renames import find_renames, renamed_history, renamed_schema
 from mosaik.schema.subtyping import matching_places, uncovered
 
 _KEYED: Final = ("dict", "Table", "Mapping", "MutableMapping", "set", "Set", "MutableSet")
+_SETS: Final = ("set", "frozenset", "Set", "MutableSet")
 
 
 class Kind(Enum):
@@ -51,6 +52,7 @@ class Kind(Enum):
     CLASS_RENAMED = auto()
     RETIRED = auto()
     RETIRED_TOO_EARLY = auto()
+    RETIRED_IN_SET = auto()
     REMOVED = auto()
     ATTRIBUTE_REMOVED = auto()
     UNMARKED = auto()
@@ -257,6 +259,8 @@ class _Comparison:
             subject = f"field {self._old.label(tag, name)}"
             if (after := new.fields.get(name)) is not None:
                 yield from self._field(subject, name, before, after)
+                if after.retired and tag in _item_classes(self._old) & _item_classes(self._live):
+                    yield Change(Kind.RETIRED_IN_SET, subject)
                 yield from self._type(self._new.label(tag, name), before.type, after.type)
             elif is_dict:
                 yield Change(Kind.KEY_REPLACED if added else Kind.REMOVED, subject, name)
@@ -322,6 +326,13 @@ def key_classes(schema: StateSchema) -> set[str]:
         if isinstance(each, Container) and each.name in _KEYED
     ]
     return {tag_of(each) for key in keys for union in unions_within(key) for each in union} - {""}
+
+
+def _item_classes(schema: StateSchema) -> set[str]:
+    """Return the tags of the classes within the items of sets. Their fields keep those items apart."""
+    stored = schema.reachable(each.type for each in schema.attributes.values())
+    sets = (each for each in stored if isinstance(each, Container) and each.name in _SETS)
+    return set(map(tag_of, schema.reachable(each.arguments[0] for each in sets)))
 
 
 def _retiring_line(name: str, field: Field) -> str:

@@ -67,6 +67,12 @@ _RULES: Final = {
         "Mark it with Retired(). If migrate() needs its values, also declare the machine with "
         "version={next}",
     ),
+    Kind.RETIRED_IN_SET: _Rule(
+        Verdict.NEEDS_MARK,
+        "{subject} is retired, but that could merge items of a set which differ only in it",
+        "Keep it. Or add a set with another class of items, copy them in migrate(), and mark the old "
+        "set with Retired()",
+    ),
     Kind.RETYPED: _Rule(
         Verdict.NEEDS_MARK,
         f"{_CHANGED}, but the stored values keep their type",

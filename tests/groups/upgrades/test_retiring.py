@@ -388,6 +388,17 @@ def test_field_of_a_key_cannot_be_retired() -> None:
         storing(dict[key, int], list, 2)
 
 
+@pytest.mark.parametrize("container", [set, frozenset])
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_field_within_an_item_of_a_set_cannot_be_retired(container: Any, is_nested: bool) -> None:
+    def tagged(of: Any) -> Any:
+        item = record("Tag", ("b", of, 0))
+        return storing(container[record("Outer", ("tag", item)) if is_nested else item], list)
+
+    with pytest.raises(ConfigError, match=r"Tag\.b is retired, .* could merge"):
+        MachineHarness(tagged(int)).restart(tagged(Annotated[int, Retired()]))
+
+
 def test_default_that_becomes_another_class_of_its_union_changes_no_value() -> None:
     opened, closed = record("Open"), record("Closed")
 
