@@ -10,8 +10,8 @@ from mosaik.groups.runtime.machine.kind import MachineKind
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.machines.machine.base import runner_of
 from mosaik.machines.machine.declarations.row_schema import RowSchema
+from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
-from mosaik.machines.machine.replication.default_edits import contradicted_defaults
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.primitives.machine_record import MachineRecord, Schema
 from mosaik.schema.calls.compare import command_names, compare_calls
@@ -50,7 +50,7 @@ def compare_with_group(kind: MachineKind, recorded: RecordedSchema) -> list[Sche
     refusals: dict[str, SchemaChange] = {}
     if (runner := runner_of(kind.machine)) and recorded.record.version <= kind.code.version:
         schema = runner.definition.row_schema(recorded.record)
-        changes += contradicted_defaults(runner.definition.state, schema, recorded.stored)
+        changes += contradicted_defaults(runner.definition, recorded.record, recorded.stored)
         if lost := describe_lost_mark(runner.definition, recorded.record, recorded.stored):
             changes.append(needs_mark(lost, ""))
         refusals.update(

@@ -38,6 +38,15 @@ def call_defaults(
     return defaults
 
 
+def unfit_defaults(call: Any, version: int, recorded: Mapping[str, bytes]) -> list[str]:
+    """Return the paths within a call whose types do not allow their ``recorded`` defaults."""
+    return [
+        path
+        for path, (cls, name) in described_fields(call, version).items()
+        if path in recorded and name != EXTRA_FIELDS and not _is_of_field(recorded[path], cls, name)
+    ]
+
+
 def _is_of_field(encoded: bytes, cls: Any, name: str) -> bool:
     for field in fields_of(cls):
         if field.name == name:

@@ -8,7 +8,13 @@ from typing import Any
 import pytest
 
 from mosaik import IdempotencyConflict, Unknown
-from mosaik.errors import AdditionNotInForce, CodecError, GroupMismatch, VersionNotInForce
+from mosaik.errors import (
+    AdditionNotInForce,
+    CodecError,
+    ConfigError,
+    GroupMismatch,
+    VersionNotInForce,
+)
 from mosaik.groups.runtime.requests.command_codec import CommandCodec
 from mosaik.testing import MachineHarness
 from tests.client.processes import ClientProcess, Clients, with_clients
@@ -19,6 +25,7 @@ from tests.simulation.world.node import SimNode
 
 OLD, NEW = release(SOURCE), release(SOURCE, *EDITS)
 URGENT = release(SOURCE, *EDITS, ("urgent: bool = False", "urgent: bool = True"))
+RETYPED = release(SOURCE, *EDITS, ("bool = False", "str = 'yes'"))
 PLAIN = release(SOURCE, ("class Request(BaseModel)", "@dataclass\nclass Request"))
 #: Seconds. The timer takes 60 of log time, which runs 1% slower if a new leader's clock is behind.
 UNTIL_TIMER = 61
@@ -269,7 +276,7 @@ def test_default_of_an_abandoned_argument_binds_no_later_one(is_rolled_back: boo
     harness.restart(NEW.Shop, rollout=True)
     if is_rolled_back:
         harness.restart(OLD.Shop)
-    other = URGENT if is_rolled_back else release(SOURCE, *EDITS, ("bool = False", "str = 'yes'"))
+    other = URGENT if is_rolled_back else RETYPED
     harness.restart(other.Shop)
     harness.advance(60)
     assert harness.query(other.Shop.everything()) == ["timer!"]
@@ -284,3 +291,29 @@ def test_retry_matches_its_key_at_a_leader_that_lacks_the_command() -> None:
             release(SOURCE, *EDITS, ("def put(self", "def add(self")), leader, leader=leader
         )
         assert group.execute(caller, NEW.put("a"), key="k") == ["a"]
+
+
+def test_code_whose_type_excludes_the_pending_default_of_a_timer_is_refused() -> None:
+    harness: Any = MachineHarness(OLD.Shop)
+    harness.restart(NEW.Shop, rollout=True)
+    harness.execute(NEW.Shop.later("timer", False))
+    with pytest.raises(ConfigError, match=r"urgent.* does not allow the default"):
+        harness.restart(RETYPED.Shop)
+    both = release(SOURCE, *EDITS, ("bool = False", "bool | str = 'yes'"))
+    harness.restart(both.Shop)
+    harness.advance(60)
+    assert harness.query(both.Shop.everything()) == ["timer"]
+
+
+def test_timer_keeps_its_pending_default_under_a_running_leader_with_another_type() -> None:
+    with rollout() as group:
+        first, second, third = group.nodes
+        group.deploy(RETYPED, second, leader=first)
+        group.deploy(NEW, third, leader=third)
+        group.execute(third, NEW.Shop.later("timer", False))
+        group.deploy(RETYPED, leader=second)
+        group.cluster.run_for(UNTIL_TIMER)
+        assert group.calls() == []
+        group.deploy(NEW, first, second)
+        group.cluster.run_for(UNTIL_TIMER)
+        assert group.calls() == ["timer"]

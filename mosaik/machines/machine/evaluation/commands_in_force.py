@@ -18,6 +18,7 @@ from mosaik.encoding.wire_type import EXTRA_KEY
 from mosaik.errors import AdditionNotInForce, CodecError, VersionNotInForce
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.methods import Method
+from mosaik.machines.machine.evaluation.contradictions import contradicted_arguments
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.session_header import has_key, unwrap
 from mosaik.schema.calls.adapter import Adapter
@@ -26,6 +27,7 @@ from mosaik.schema.calls.editor import Editor, Edits, Lacking
 from mosaik.schema.calls.members import narrowed_parts
 from mosaik.schema.calls.retired import recorded_calls, retired_defaults
 from mosaik.schema.calls.tree import Pairs, Part, tree_of
+from mosaik.schema.change import describe_refusals
 from mosaik.schema.recorded import call_defaults_of, revision_of
 from mosaik.state_machine.protocol.calls import text_of
 
@@ -45,6 +47,7 @@ class CommandsInForce:
         self._reducer: Editor | None = None
         self._exact_reducer: Editor | None = None
         self._awaits_retirement = False
+        self._contradicted = contradicted_arguments(definition, record)
         schema, added = recorded_calls(record), call_defaults_of(record)
         is_other = bool(schema) and schema != definition.schema(version)
         self._has_older_callers = is_other or bool(revision_of(record))
@@ -119,6 +122,8 @@ class CommandsInForce:
                 self._only_listed.apply(call)
         except Lacking as lacking:
             raise CodecError(f"this code does not accept {lacking}") from lacking
+        if type(command) in self._contradicted:
+            raise CodecError(describe_refusals([self._contradicted[type(command)]]))
         return command
 
     def _decode(self, call: bytes) -> Any:

@@ -11,7 +11,7 @@ without need, which only keeps a default. It names no class, because the class m
 
 Code whose type does not allow a marked default is refused at its start. If it is running already, it must not
 stop, because a majority may have it. It then leaves the default in the record, fails the calls that use an
-attribute that may depend on it, and puts no schema in force.
+attribute or have an argument that may depend on it, and puts no schema in force.
 """
 
 from collections.abc import Iterable
@@ -21,7 +21,6 @@ from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.defaults import Defaults
 from mosaik.machines.machine.declarations.row_schema import RowSchema
 from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
-from mosaik.schema.change import RowDoesNotFit, describe_refusals
 from mosaik.schema.model import ANY, Class, ClassKind, tag_of
 
 _PREFIX: Final = "@default "
@@ -75,12 +74,6 @@ def drop_unused(defaults: Defaults, schema: RowSchema, rows: Rows) -> Defaults:
     }
     fields = {key: default for key, default in defaults.fields.items() if key not in unused}
     return defaults._replace(attributes=attributes, fields=fields)
-
-
-def require_uncontradicted(defaults: Defaults, rows: Rows) -> None:
-    """Raise `RowDoesNotFit` if the rows may depend on a default that this code does not allow."""
-    if refusal := describe_refusals([*defaults.refusals(rows.heads).values()]):
-        raise RowDoesNotFit(refusal)
 
 
 def set_marks(rows: Rows, marks: Iterable[str]) -> list[Change]:

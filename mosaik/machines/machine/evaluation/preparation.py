@@ -22,6 +22,7 @@ from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.commands_in_force import (
     CommandsInForce,
 )
+from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.draft import Draft
 from mosaik.machines.machine.evaluation.effects import (
     CommandEffects,
@@ -31,7 +32,6 @@ from mosaik.machines.machine.evaluation.held_calls import require_held_calls_fit
 from mosaik.machines.machine.evaluation.pending_defaults import (
     clear_marks,
     drop_unused,
-    require_uncontradicted,
 )
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.machines.machine.evaluation.row_check import RowCheck, needs_row_check
@@ -49,6 +49,7 @@ from mosaik.machines.machine.tasks.store import TaskStore, has_had_tasks
 from mosaik.machines.machine.views.access import Access
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.retired import recorded_calls
+from mosaik.schema.change import RowDoesNotFit, describe_refusals
 from mosaik.schema.recorded import call_defaults_of, is_typed, read_record, structure_of
 from mosaik.state_machine.protocol.context import ApplyContext
 
@@ -111,8 +112,9 @@ class Preparation:
         """Advance the draft, and return the effects."""
         old, record, rows = self._old.record, self._record, self._rows
         migrates = self._reached < record.version
-        if is_other := structure_of(record) != structure_of(old):
-            require_uncontradicted(self._old.defaults, rows)
+        is_other = structure_of(record) != structure_of(old)
+        if is_other and (refusals := contradicted_defaults(self._definition, old, rows.heads)):
+            raise RowDoesNotFit(describe_refusals(refusals))
         self._prepare_tasks()
         # `migrate` may still read an index that its version retires.
         self._keep_only(self._final.indexes)

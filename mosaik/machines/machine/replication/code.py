@@ -18,13 +18,13 @@ from mosaik.groups.bonds.versions import SUPPORTED
 from mosaik.groups.runtime.machine.apply import AnyMachine
 from mosaik.groups.runtime.machine.versions.code import MachineCode
 from mosaik.groups.runtime.machine.versions.unpinned import unpinned_error
+from mosaik.machines.machine.evaluation.contradictions import contradicted_defaults
 from mosaik.machines.machine.evaluation.held_calls import find_timer_of
 from mosaik.machines.machine.evaluation.pending_defaults import marks_in
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transition import describe_undeclared
 from mosaik.machines.machine.replication import recording
 from mosaik.machines.machine.replication.default_edits import (
-    contradicted_defaults,
     default_flaw,
     edited_defaults,
     edited_fingerprints,
@@ -190,7 +190,7 @@ class RowsCode(MachineCode):
         for name, attribute in schema.stored.attributes.items():
             if name not in state.attributes and attribute.index is None and name in stored:
                 raise GroupMismatch(describe_undeclared(name, f"{self._name}."))
-        if refusal := describe_refusals(contradicted_defaults(state, schema, stored)):
+        if refusal := describe_refusals(contradicted_defaults(self._definition, record, stored)):
             raise GroupMismatch(refusal)
         if refusal := describe_lost_mark(self._definition, record, self.stored_names()):
             raise GroupMismatch(refusal)

@@ -1,7 +1,7 @@
 """What the comparison of schemas cannot know, because it needs the defaults in this code."""
 
 import reprlib
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from mosaik.encoding.records import RecordField, fields_of
@@ -47,13 +47,6 @@ def edited_defaults(state: DeclaredState, schema: RowSchema) -> Iterator[SchemaC
         if each.key in defaults.fields and _is_fixed(each.field):
             name, own = f"{each.cls.__name__}.{each.field.name}", each.field.fixed_default()
             yield from _edit(classes, name, defaults.fields[each.key], own, "values")
-
-
-def contradicted_defaults(
-    state: DeclaredState, schema: RowSchema, stored: Container[str]
-) -> list[SchemaChange]:
-    """Refuse each type that does not allow a pending default whose mark is `stored`."""
-    return [*read_defaults(state, schema).refusals(stored).values()]
 
 
 def edited_fingerprints(

@@ -109,6 +109,8 @@ def amended(definition: Definition, record: MachineRecord, marks: Container[str]
     own = commands.schema(record.version)
     pairs = Pairs(tree_of(recorded_calls(record)), tree_of(own))
     added = added_defaults(commands.union, record.version, pairs, encoded.arguments)
+    if ARGUMENTS_MARK in marks:
+        added |= encoded.arguments
     arguments = encoded.arguments | _within_limit(added, encoded.arguments)
     by_tag = renamed_keys(encoded.fields, schema.recorded_tags)
     return with_defaults(record, EncodedDefaults(encoded.attributes, by_tag, arguments))
