@@ -13,8 +13,8 @@ kinds of opaque value:
   splits segments when it truncates or prunes, so an engine never looks inside one.
 - A *meta* is one value per log of a few hundred bytes. It is replaced whenever it changes.
 
-An engine may also implement `HasEpoch`, `ListsFiles` or `SavesCopy`. `mosaik.storage.EnginePlugin` turns it
-into a backend.
+An engine may also implement `HasEpoch`, `ListsFiles`, `SavesCopy` or `Rewrites`.
+`mosaik.storage.EnginePlugin` turns it into a backend.
 """
 
 from collections.abc import Callable, Sequence
@@ -252,4 +252,20 @@ class ListsFiles(Protocol):
 
     def refresh(self) -> None:
         """Prepare for reads that show what the files hold, rather than a cache."""
+        ...
+
+
+@runtime_checkable
+class Rewrites(Protocol):
+    """The extra member of an `Engine` that can erase deleted data from its files, for ``mosaik purge``."""
+
+    def rewrite(self) -> None:
+        """Leave no deleted or replaced value in any file, and give the free space back.
+
+        The stored data stays the same, even after a crash at any point. Files may shrink or be replaced.
+
+        Raises:
+            StorageFull: There is no room for the work, and the engine is still usable. Any other
+                exception poisons the store.
+        """
         ...

@@ -101,6 +101,9 @@ class Storage(Protocol[C_contra]):
     - ``api_version``: the version of the plugin interface that the class of an entry point was written
       for. The default is 1.
 
+    A store may also have the method ``rewrite()``, with which ``mosaik purge`` erases deleted entries from
+    its free space. It has the contract of `mosaik.storage.engine.Rewrites`.
+
     Attributes:
         durable: True if `write` returns only after the batch is synced to stable storage. False if the
             data ends with the process.

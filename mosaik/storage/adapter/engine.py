@@ -136,6 +136,8 @@ class StorageEngine(CommandSource):
             capabilities=capabilities_of(store),
         )
         self._store = StoreThread(store, url)
+        if callable(getattr(store, "rewrite", None)):
+            self.rewrite = self._store.rewrite  # Only then does this engine implement `Rewrites`.
         try:
             self._initial_state = self._load()
             self._state = self._initial_state or _State(os.urandom(8).hex())

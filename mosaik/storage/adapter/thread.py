@@ -57,6 +57,9 @@ class StoreThread:
     def write(self, batch: Batch) -> None:
         self._call("write", _finished, batch)
 
+    def rewrite(self) -> None:
+        self._call("rewrite", _finished)
+
     def reopen(self) -> None:
         self._disconnect()
         self._connect()

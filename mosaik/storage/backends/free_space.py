@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from mosaik.errors import StorageFull
 from mosaik.storage.engine import Change
 
 #: The default reserve in bytes. On a very small disk it is an eighth of the disk instead.
@@ -32,6 +33,11 @@ class FreeSpace:
         if reserve is None:
             reserve = min(_RESERVE, space.total // 8)
         return space.free - reserve
+
+    def require_for_rewrite(self, size: int, url: str) -> None:
+        """Raise `StorageFull` unless a copy of ``size`` bytes leaves the reserve free."""
+        if (missing := size - self.spare()) > 0:
+            raise StorageFull(f"free {missing:,} more bytes to have the store rewritten", url=url)
 
     def take(self, size: int, *, pending: int = 0) -> bool:
         """Account for a write, and return True if it leaves the reserve free.

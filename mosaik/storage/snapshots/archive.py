@@ -187,6 +187,13 @@ class SnapshotArchive:
         store = self.store.inner if isinstance(self.store, EncryptedSnapshotStore) else self.store
         return sorted(await stored_names(store, f"{self._group[:8].hex()}-"))
 
+    async def names_except(self, refs: Iterable[SnapshotRef]) -> builtins.list[str]:
+        """Return the names of this log's other files, including those under another key."""
+        names = {*await self.watch.wait(self.store.names(self._prefix))}
+        if isinstance(self.store, EncryptedSnapshotStore):
+            names.update(await self.watch.wait(self.store.leftovers(self._prefix)))
+        return sorted(names - {ref.name for ref in refs})
+
     async def retain(
         self, refs: Iterable[SnapshotRef], clusters: Container[bytes] | None = None
     ) -> None:

@@ -44,6 +44,8 @@ from mosaik.storage.transient import is_transient
 
 _logger = logging.getLogger(__name__)
 
+_COPIES: Final = ("*.rescued", "*.replaced", "*-wal.damaged*", "set-aside*")
+
 
 class EnginePlace(NamedTuple):
     """An engine's file or directory, and the function that opens such an engine at another path."""
@@ -115,6 +117,18 @@ class FileGuard:
                 self._is_overwritten = True
                 self.lost = [self._place.path]
         return not self.lost
+
+    @contextmanager
+    def replacing_files(self) -> Generator[None]:
+        """Let the engine shrink or replace its files."""
+        self._seen = {path: seen for path, seen in self._seen.items() if path in self._sidecars}
+        yield
+        self.check()
+
+    def copies(self) -> list[Path]:
+        """Return what rescues and recoveries have left beside the store for the operator."""
+        directories = {self._watermark.path.parent, *(each.path for each in self._directories)}
+        return sorted(path for each in directories for name in _COPIES for path in each.glob(name))
 
     def error(self) -> StorageError:
         """Return the error that reports `lost`. It is `StorageLost` if the store may be reopened."""
@@ -237,20 +251,12 @@ class FileGuard:
         copy = Path(mkdtemp(".rescued", "mosaik-", parent))
         try:
             sync_directory(parent)
-            self._copy_to(register_engine(place.connect(copy / place.path.relative_to(parent))))
+            target = register_engine(place.connect(copy / place.path.relative_to(parent)))
+            copy_engine(self._engine, target)
         except BaseException:  # A partial copy would take the space of the next one.
             shutil.rmtree(copy, ignore_errors=True)
             raise
         return copy
-
-    def _copy_to(self, target: Engine) -> None:
-        try:
-            for log in self._engine.logs():
-                for segments in all_segments(partial(self._engine.segments, log)):
-                    target.commit([Change(log=log, segments=segments)])
-                target.commit([Change(log=log, meta=self._engine.meta(log))])
-        finally:
-            close_engine(target)
 
     def _install(self, copy: Path) -> None:
         parent = copy.parent
@@ -270,6 +276,17 @@ class FileGuard:
         _move(sorted(copy.iterdir()), parent)
         copy.rmdir()
         _logger.warning("%s was lost, so the store in %s was written again", self.lost[0], parent)
+
+
+def copy_engine(source: Engine, target: Engine) -> None:
+    """Copy every log to an empty engine, and close that."""
+    try:
+        for log in source.logs():
+            for segments in all_segments(partial(source.segments, log)):
+                target.commit([Change(log=log, segments=segments)])
+            target.commit([Change(log=log, meta=source.meta(log))])
+    finally:
+        close_engine(target)
 
 
 def _move(files: list[Path], directory: Path) -> None:

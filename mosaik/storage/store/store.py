@@ -24,7 +24,7 @@ import errno
 import logging
 import os
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar, overload
@@ -50,7 +50,7 @@ from mosaik.primitives.encryption import Keys
 from mosaik.primitives.entry import Entry
 from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
 from mosaik.storage.contract import Description, LogIdentity
-from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, HasEpoch
+from mosaik.storage.engine import INTERRUPTS, Adapter, Change, Engine, HasEpoch, Rewrites
 from mosaik.storage.store.batch import BatchPlan, plan_batch
 from mosaik.storage.store.catalog import LogCatalog, record_suspect_range
 from mosaik.storage.store.file_guard import FileGuard
@@ -115,6 +115,7 @@ class EngineStore:
         self._watermark = watermark
         self._on_release = released
         self._guard = guard
+        self.rewriter: Final = engine if isinstance(engine, Rewrites) else None
         self._description = engine.describe()
         self._slots: dict[bytes, LogSlot] = {}
         self._poison: BaseException | None = None
@@ -293,6 +294,10 @@ class EngineStore:
     @property
     def lost_files(self) -> list[Path]:
         return self._guard.lost if self._guard is not None else []
+
+    def copies(self) -> list[Path]:
+        """See `FileGuard.copies`."""
+        return self._guard.copies() if self._guard is not None else []
 
     def guard_files(self) -> None:
         """Have `check` and `close` look for lost files from now on; see `FileGuard`."""
@@ -699,6 +704,20 @@ class EngineStore:
             self._watermark.record_commit()
         if guard is not None:
             guard.on_commit(changes)
+
+    def rewrite(self, engine: Rewrites) -> None:
+        """Have the engine rewrite its files. It fails as `transact` does."""
+        try:
+            with self._guard.replacing_files() if self._guard else nullcontext():
+                engine.rewrite()
+        except StorageFull:
+            raise
+        except BaseException as error:  # The engine may be closed, or a sync may have failed.
+            self.sync_failure.record(error)
+            self._mark_poisoned(error)
+            if not isinstance(error, INTERRUPTS):
+                raise self._poisoned_error() from error
+            raise
 
     def acknowledge(self, group: bytes, mark: Mark) -> None:
         """Set a log's mark in memory. The next flush writes it."""

@@ -24,7 +24,7 @@ MEMORY = BackendUnderTest("memory://{name}")
 LMDB = BackendUnderTest("lmdb://{dir}/store")
 ROCKSDB = BackendUnderTest("rocksdb://{dir}/store")
 #: Functional rules that need files or a memory map, and those whose bugs are in the RocksDB engine.
-NEED_LMDB = {"ERR-08", "SPACE-01", "SPACE-03"}
+NEED_LMDB = {"ERR-08", "SPACE-01", "SPACE-03", "SPACE-05"}
 NEED_ROCKSDB = {"SPACE-02", "SPACE-04"}
 RULES = {rule.id: rule for rule in (*rules(), *FRAMEWORK_RULES)}
 #: Rules that need a real server, and are tested with the SQL backends.

@@ -12,8 +12,8 @@ watermark. LMDB has no checksums. If a flipped bit hides a named database, creat
 overwrite pages that only appear to be free.
 
 The memory map has a fixed size. When it is full, LMDB aborts the transaction without writing
-anything. The engine then doubles the map, up to ``max_map_size``, and retries. The file never
-shrinks. On Windows it is as long as the map, which therefore starts small.
+anything. The engine then doubles the map, up to ``max_map_size``, and retries. Only a rewrite
+shrinks the file. On Windows it is as long as the map, which therefore starts small.
 
 A sync that extends a file must also commit the file system's journal, which about doubles the cost
 of a small transaction. So the engine writes zeros ahead of the last page, and one sync in many
@@ -64,10 +64,13 @@ from mosaik._system.files import write_at
 from mosaik._system.syncs import rewrite_and_sync, sync_directory
 from mosaik.errors import ConfigError, CorruptEntry, StorageFull
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
+from mosaik.storage.backends.saved_copy import rename_synced
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Location
 from mosaik.storage.guarantees import WITH_SYNC, WITHOUT_SYNC
 from mosaik.storage.plugin import EnginePlugin
+from mosaik.storage.store.file_guard import copy_engine
+from mosaik.storage.store.fork_safety import register_engine
 from mosaik.storage.store.open import unavailable
 from mosaik.storage.url import Size
 
@@ -91,6 +94,8 @@ _MAX_AHEAD: Final = 1 << 20
 _SMALL_COMMIT: Final = 1 << 16
 #: LMDB uses the system's page size, up to this many bytes.
 _LARGEST_PAGE: Final = 1 << 15
+#: The subdirectory in which a rewrite builds the new file. What a crash leaves there is never read.
+_DRAFT: Final = "rewriting"
 #: The remedy in errors that report corruption.
 LMDB_REMEDY: Final = (
     "restore the store from a backup, or remove it and run `mosaik log reset --data-dir DIR`"
@@ -136,6 +141,11 @@ class LmdbEngine:
         self._max_map_size = options.max_map_size
         self._data = path / "data.mdb"
         self._space = FreeSpace(path)
+        self._options = options
+        self._start()
+
+    def _start(self) -> None:
+        path, options, url = self._path, self._options, self._url
         #: The bytes of pages that can be written before the reserves are checked again.
         self._budget = 0
         self._commits = 0
@@ -296,12 +306,7 @@ class LmdbEngine:
         """Raise `StorageFull` if pages of this total size would use up a reserve."""
         if size > self._budget:
             self._clear_dead_readers()
-            with self._translate_errors(opening=False), self._environment.begin() as transaction:
-                stats = [transaction.stat(db) for db in (self._segments_db, self._meta_db)]
-            used = sum(
-                each["psize"] * (each["branch_pages"] + each["leaf_pages"] + each["overflow_pages"])
-                for each in stats
-            )
+            used = self._live_size()
             in_map = self._max_map_size - self._max_map_size // _MAP_RESERVE - used
             # The free pages inside the file count as space, too.
             on_disk = allocated_size(self._data) - used + self._space.spare()
@@ -311,6 +316,15 @@ class LmdbEngine:
                 raise StorageFull("the disk is full", url=self._url)
             self._budget = min(in_map, on_disk, max(size, _CHECK_INTERVAL))
         self._budget -= size
+
+    def _live_size(self) -> int:
+        """Return the bytes of the pages that are not free."""
+        with self._translate_errors(opening=False), self._environment.begin() as transaction:
+            stats = [transaction.stat(db) for db in (self._segments_db, self._meta_db)]
+        return sum(
+            each["psize"] * (each["branch_pages"] + each["leaf_pages"] + each["overflow_pages"])
+            for each in stats
+        )
 
     def _write_ahead(self, size: int) -> None:
         """Append zeros to the file unless it has room for ``size`` more bytes. The next commit syncs them."""
@@ -413,6 +427,25 @@ class LmdbEngine:
             url=self._url,
         )
 
+    def rewrite(self) -> None:
+        """Copy the values to a new file, which then replaces the old one atomically.
+
+        LMDB's own compacting copy takes whole pages, with the deleted values in their unused parts.
+        """
+        draft = self._path / _DRAFT
+        shutil.rmtree(draft, ignore_errors=True)
+        self._space.require_for_rewrite(self._live_size(), self._url)
+        draft.mkdir(0o700)
+        try:
+            copy_engine(self, register_engine(LmdbEngine(draft, self._options, self._url)))
+            self.close()
+            # If another program has it open, it keeps the transaction id of the old file.
+            (self._path / "lock.mdb").unlink()
+            rename_synced(draft / "data.mdb", self._data)
+        finally:
+            shutil.rmtree(draft, ignore_errors=True)
+        self._start()
+
     def files(self) -> dict[Path, bool]:
         return {self._data: True, self._path / "lock.mdb": False}
 
@@ -472,7 +505,7 @@ plugin: Final = EnginePlugin(
     "lmdb",
     LmdbOptions,
     _connect,
-    files=("data.mdb", "lock.mdb"),
+    files=("data.mdb", "lock.mdb", _DRAFT),
     inspect=_inspect,
     capabilities=WITH_SYNC,
     drivers=("lmdb",),

@@ -365,6 +365,19 @@ class RocksdbEngine:
     def discard_saved_copy(self) -> None:
         self._saved_copy.discard()
 
+    def rewrite(self) -> None:
+        """Flush the write-ahead log, which deletes it, and compact every table file."""
+        self._saved_copy.archive()
+        self._reclaimer.wait()
+        size = sum(each["size"] for each in self._db.live_files())
+        self._space.require_for_rewrite(size, self._url)
+        self._db.flush(True)
+        options = self._rocksdict.CompactOptions()
+        # Otherwise a file may only be moved to the last level, with the values that it hides.
+        options.set_bottommost_level_compaction(self._rocksdict.BottommostLevelCompaction.force())
+        self._db.compact_range(None, None, options)
+        self._db.flush(True)  # The driver ignores a failed compaction, but this reports it.
+
     def files(self) -> dict[Path, bool]:
         if not (lock := self._path / "LOCK").exists():
             return {lock: True}  # The rest fails in a process that is out of file descriptors.

@@ -18,9 +18,9 @@ syncs it, before anything is served. Frames that the checkpoint would drop are s
 When the WAL has grown large, the next commit checkpoints it. SQLite's automatic checkpoints are
 disabled, because they hide write and sync errors.
 
-The pages of pruned entries are reused, and the file never shrinks. A prune needs space in the WAL. So
-when the disk is nearly full, every commit starts with an empty WAL, and segments may not grow the
-database file into the reserve.
+The pages of pruned entries are reused, and only a rewrite shrinks the file. A prune needs space in the
+WAL. So when the disk is nearly full, every commit starts with an empty WAL, and segments may not grow
+the database file into the reserve.
 
 The connection holds SQLite's exclusive lock. This keeps other writers out, and avoids the
 shared-memory index, whose state could differ from the disk's. An `EngineLock` makes it last: a program
@@ -64,6 +64,7 @@ _MAX_PAGES: Final = (1 << 32) - 2
 #: The offset and length of the bytes that every reader locks: SHARED_FIRST and SHARED_SIZE in os.h.
 _READER_BYTES: Final = (0x40000002, 510)
 _SYNCHRONOUS: Final = {0: "OFF", 1: "NORMAL", 2: "FULL", 3: "EXTRA"}
+_NO_TEMPORARY_FILE: Final = (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR_GETTEMPPATH)
 _REPORTED: Final = ("locking_mode", "page_size")
 _WAL_CORRUPT: Final = (
     "SQLite's write-ahead log is corrupt before its end, and the data there had been "
@@ -340,6 +341,25 @@ class SqliteEngine:
             self._wal_bytes += cursor.rowcount * _DELETION_BYTES
         if change.meta is not None and not change.meta:
             cursor.execute("DELETE FROM mosaik_meta WHERE log = ?", (log,))
+
+    def rewrite(self) -> None:
+        """Rebuild every page with VACUUM, which is one transaction, and empty the WAL."""
+        self._saved_copy.archive()
+        pages = self._pragma("page_count") - self._pragma("freelist_count")
+        # One copy is in a temporary file, and one in the WAL.
+        self._space.require_for_rewrite(2 * pages * self._pragma("page_size"), self._url)
+        try:
+            self._cursor.execute("VACUUM")
+        except sqlite3.Error as error:
+            if not (_is_full(error) or error.sqlite_errorcode in _NO_TEMPORARY_FILE):
+                raise
+            raise StorageFull(
+                f"SQLite has no room for a copy of the log: {error}; free some space, or set "
+                "SQLITE_TMPDIR to a writable directory",
+                url=self._url,
+            ) from error
+        self.sync()
+        self._wal_bytes = 0
 
     def files(self) -> dict[Path, bool]:
         return {self._path: True, self._saved_copy.original: False}

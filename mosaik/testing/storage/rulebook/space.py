@@ -13,8 +13,9 @@ from typing import Any, Final
 from mosaik._system.disk_space import allocated_size
 from mosaik._system.prctl import IS_LINUX
 from mosaik.errors import StorageFull, StoragePoisoned
-from mosaik.primitives.hard_state import SnapshotRef, WriteBatch
+from mosaik.primitives.hard_state import LogId, SnapshotRef, WriteBatch
 from mosaik.storage import GroupLog
+from mosaik.storage.store.erase import erase_pruned
 from mosaik.testing.storage.builders import make_entries, make_identity
 from mosaik.testing.storage.context import RuleContext
 from mosaik.testing.storage.errors import NotApplicable, RuleViolation
@@ -141,3 +142,46 @@ def full_disk_can_be_pruned(context: RuleContext) -> None:
     directory = context.make_directory("disk")
     with _small_disk(directory), closing(context.backend.open(directory)) as store:
         _check_way_out(store.log(make_identity()), "disk")
+
+
+def _count_stored(context: RuleContext, marker: bytes) -> int:
+    total = 0
+    for path in context.backend.files(context.directory):
+        with suppress(FileNotFoundError):
+            # Windows refuses to read a lock file that is in use.
+            if "lock" not in path.name.lower():
+                total += path.read_bytes().count(marker)
+    return total
+
+
+@rule("SPACE-05")
+def rewrite_erases_only_deleted_entries(context: RuleContext) -> None:
+    """If a store offers `rewrite()`, that leaves no pruned or truncated entry in its files and gives
+    their space back. All logs keep their other entries, and accept more.
+    """
+    store, marker = context.open(), "an erased entry"
+    if store.shared.rewriter is None:
+        raise NotApplicable("the store has no rewrite(), so a purge cannot reach its free space")
+    context.require_files(context.directory)
+    log, other = store.log(make_identity()), store.log(make_identity("other"))
+    other.append(make_entries(3))
+    log.append(make_entries(4 * _PER_MIB, size=_ENTRY_SIZE, tag=marker))
+    pruned = make_entries(3, log.last_id, tag=marker)
+    boundary = LogId(pruned[-1].term, pruned[-1].index, pruned[-1].checksum)
+    kept = make_entries(3, boundary)
+    log.append([*pruned, *kept])
+    log.append(make_entries(3, log.last_id, tag=marker))
+    log.write(WriteBatch(truncate_from=kept[-1].index + 1, prune_to=boundary.index))
+    before = _stored_bytes(context, context.directory)
+    erase_pruned(store.shared, log)
+    after = _stored_bytes(context, context.directory)
+    kept += make_entries(1, log.last_id)
+    log.append(kept[-1:])
+    if count := _count_stored(context, marker.encode()):
+        raise RuleViolation(f"after a rewrite, the files hold {count} deleted entries")
+    if after > max(before - 2 * _MIB, 2 * _MIB) and not context.backend.server:
+        raise RuleViolation(f"after a rewrite, the files take {after // _MIB} MiB for 6 entries")
+    for name, expected in ("group", kept), ("other", make_entries(3)):
+        found = context.reopen(name).get_range(1, kept[-1].index)
+        if [each.sealed for each in found] != [each.sealed for each in expected]:
+            raise RuleViolation("a rewrite has changed entries that were not deleted")

@@ -96,6 +96,11 @@ def pruned_files_are_not_compacted(*_: Any) -> None:
     """Do nothing."""
 
 
+@caught_by("SPACE-05", "deleted entries", (LmdbEngine, "rewrite"))
+def rewrite_leaves_free_pages(*_: Any) -> None:
+    """Do nothing."""
+
+
 _IDENTITY = (store_module, "check_identity")
 _PARTS = (store_module, "check_components")
 _PARTS_OF_OTHERS = (catalog, "check_components")

@@ -1,0 +1,30 @@
+"""Erasing the pruned entries of an open log from the store's files."""
+
+from typing import Any
+
+from mosaik.errors import StorageUnavailable
+from mosaik.storage.engine import Change
+from mosaik.storage.store.log import GroupLog
+from mosaik.storage.store.repair import uncovered_segments
+from mosaik.storage.store.store import EngineStore
+
+
+def erase_pruned(store: EngineStore, log: GroupLog[Any]) -> bool:
+    """Delete what a prune has only hidden, and have the engine rewrite its files. It blocks all logs.
+
+    Returns False if the engine offers no rewrite, so that its free space may still hold the entries.
+    """
+    store.check()
+    with store.exclusive() as engine:
+        if log.suspect is not None or store.lost_files:
+            raise StorageUnavailable("the log is being repaired; try again later", url=store.url)
+        group, pruned = log.identity.group, log.last_pruned
+        # A prune keeps the whole segment in which it ends.
+        with store.translate_errors():
+            rest = uncovered_segments(store.catalog.segments(group), pruned)
+        kept = [(each.first, each.blob) for each in rest]
+        store.transact(engine, [Change(log=group, delete_below=pruned.index + 1, segments=kept)])
+        if store.rewriter is None:
+            return False
+        store.rewrite(store.rewriter)
+        return True
