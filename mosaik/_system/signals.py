@@ -13,7 +13,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Generator, Iterable
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Final
 
@@ -94,3 +94,13 @@ def interrupted_by_sigterm() -> Generator[None]:
         yield
     finally:
         signal.signal(_TERMINATE, previous)
+
+
+@contextmanager
+def interrupted_at_once() -> Generator[None]:
+    """Let Ctrl-C end a blocking call under `asyncio.run`, which would only cancel the task afterwards."""
+    with ExitStack() as stack:
+        with suppress(ValueError):  # Only the main thread handles signals.
+            previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+            stack.callback(signal.signal, signal.SIGINT, previous)
+        yield

@@ -87,6 +87,7 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     feed_many = waits(aio.Group[C, Q, R].feed_many, write_failure)
     read_events = waits(aio.Group[C, Q, R].read_events, query_failure, is_open_ended=True)
     inspect = waits(aio.Group[C, Q, R].inspect)
+    purge = waits(aio.Group[C, Q, R].purge)
     snapshot = waits(aio.Group[C, Q, R].snapshot)
     backup = waits(aio.Group[C, Q, R].backup)
     upgrade = waits(aio.Group[C, Q, R].upgrade, write_failure, is_open_ended=True)

@@ -44,6 +44,7 @@ _COMMANDS: Final = {
         "List, inspect and remove the members of a running group.",
     ),
     "node": ("node", "Run a node of the configured groups until SIGTERM or SIGINT."),
+    "purge": ("cluster.purge", "Erase deleted data from every member of a running group."),
     "query": ("cluster.calls", "Run a query of your machine."),
     "reconfigure": ("cluster.administration", "Change the timeouts of a running group."),
     "recover": ("recover", "Recover a group from corruption or permanent quorum loss."),

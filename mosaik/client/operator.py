@@ -67,6 +67,7 @@ from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
 from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.groups.runtime.purge.progress import PurgeReport, follow_purge, unconfirmed_purge
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
 from mosaik.groups.runtime.tasks import check_id
 from mosaik.groups.runtime.timers import TimerReport, check_limit
@@ -395,6 +396,39 @@ class Operator:
         """
         return await self._ask(await self._find(member), operations.TakeSnapshot(), SnapshotReport)
 
+    async def purge(self, on_progress: Callable[[PurgeReport], None] | None = None) -> PurgeReport:
+        """Erase from every member what has been deleted; see `Group.purge` for the result and the errors.
+
+        Args:
+            on_progress: Called with a report several times per second.
+        """
+        index = await self._change(operations.BeginPurge(), int)
+        clock = asyncio.get_running_loop().time
+
+        async def ask() -> PurgeReport:
+            deadline = clock() + self._timeout
+            while True:
+                try:
+                    report = await self.purge_status()
+                except (DialError, Offline, GroupTerminated) as error:
+                    if clock() >= deadline:
+                        raise unconfirmed_purge(error) from error
+                    await asyncio.sleep(_RETRY_DELAY)
+                else:
+                    if on_progress is not None and report.index >= index:
+                        on_progress(report)
+                    return report
+
+        return await follow_purge(index, ask)
+
+    async def purge_status(self) -> PurgeReport:
+        """Return the progress of the latest purge, without beginning one. It needs no quorum.
+
+        Raises:
+            ConfigError: The group cannot be purged, because it has no snapshots.
+        """
+        return await self._change(operations.GetPurge(), PurgeReport)
+
     async def upgrade(self) -> int:
         """Put the version and the additions that every member has in force, and return the version.
 
@@ -522,7 +556,11 @@ class Operator:
         try:
             contact.link.send(_encode(contact, operation))
             is_read = isinstance(
-                operation, operations.GetStatus | operations.GetSchema | operations.ListTasks
+                operation,
+                operations.GetStatus
+                | operations.GetSchema
+                | operations.ListTasks
+                | operations.GetPurge,
             )
             reply = await self._receive(contact, is_change=not is_read)
         finally:

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
     from mosaik.groups.runtime.machine.sweep_reports import SweepReport
     from mosaik.groups.runtime.machine.task_reports import TaskCounts, TaskReport
+    from mosaik.groups.runtime.purge.progress import MemberPurgeReport, PurgeReport
     from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
     from mosaik.groups.runtime.timers import TimerReport
     from mosaik.groups.status import (
@@ -87,6 +88,8 @@ __all__ = [
     "Observer",
     "Pending",
     "Reluctant",
+    "MemberPurgeReport",
+    "PurgeReport",
     "QueryResultAt",
     "SnapshotPolicy",
     "SnapshotReport",
@@ -124,12 +127,14 @@ _HOMES = {
     "LeadershipPreference": "mosaik.groups.config",
     "LogReport": "mosaik.groups.status",
     "MachineStage": "mosaik.groups.builder",
+    "MemberPurgeReport": "mosaik.groups.runtime.purge.progress",
     "MemberReport": "mosaik.groups.status",
     "Normal": "mosaik.groups.config",
     "Observer": "mosaik.groups.config",
     "Pending": "mosaik.groups.results",
     "Problem": "mosaik.groups.status",
     "Reluctant": "mosaik.groups.config",
+    "PurgeReport": "mosaik.groups.runtime.purge.progress",
     "QueryResultAt": "mosaik.groups.results",
     "SnapshotPolicy": "mosaik.groups.runtime.snapshots.policy",
     "SnapshotReport": "mosaik.groups.status",

@@ -27,6 +27,12 @@ from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, 
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.groups.runtime.machine.watchers import Part
+from mosaik.groups.runtime.purge.progress import (
+    PurgeReport,
+    begin_purge,
+    follow_purge,
+    report_purge,
+)
 from mosaik.groups.runtime.tasks import (
     cancel_tasks,
     check_id,
@@ -494,6 +500,27 @@ class Group(Generic[C, Q, R]):
         self._require_open()
         inventory = self._running.snapshots.require_inventory()
         return snapshot_report(await self._running.snapshots.take(), inventory.archive.store.url)
+
+    async def purge(self) -> PurgeReport:
+        """Erase from every member the values that have left the state, and give their disk space back.
+
+        This destroys the history, the events and the cached results up to now. Idempotency keys stay in
+        force. The members rewrite their files one at a time, and go on if this call is cancelled.
+
+        Returns:
+            The report, once each member is done, has failed or is unavailable. The purge is complete
+            only if ``outstanding`` is empty.
+
+        Raises:
+            ConfigError: The machine does not support snapshots, or the node has no snapshot store.
+            VersionNotInForce: Some member runs mosaik 0.11.
+            Offline: The group has no leader, and the purge has not begun.
+            OutcomeUnknown: It may have begun. Calling this again is safe.
+            GroupTerminated: The group has ended on this node, or this handle is closed.
+        """
+        self._require_open()
+        index = await begin_purge(self._running)
+        return await follow_purge(index, partial(report_purge, self._running))
 
     async def backup(self, path: str | os.PathLike[str], *, history: bool = False) -> int:
         """Write the newest snapshot and the committed log to a new file at ``path``, while the group runs.

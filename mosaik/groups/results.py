@@ -120,7 +120,8 @@ def result_unavailable(index: int) -> ResultUnavailable:
     """Return the error for a duplicate whose cached result was dropped, or could not be encoded."""
     return ResultUnavailable(
         f"the command was applied at or before index {index}; do not repeat it. Its result was not "
-        "kept: it made room for newer results, or its class is not in the machine's result_type",
+        "kept: it made room for newer results, was purged, or its class is not in the machine's "
+        "result_type",
         index=index,
     )
 

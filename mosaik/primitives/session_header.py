@@ -18,7 +18,8 @@ offset  size  field
 All integers are big-endian. The headers of commands that are sent together differ only in their last
 byte, so replicas handle them as one `SessionRun` and parse only the first.
 
-Operation 5 belongs to no session. Its numbers are 0, and an encoded `Access` follows them.
+Operation 5 belongs to no session. Its numbers are 0, and an encoded `Access` follows them. Operation 8,
+which is new in 0.12, has a step of a purge there.
 
 The member that serves a client with a credential puts a *stamp* before each of its payloads, with or
 without a session header: 0xC1, 6, the length of the caller's name in one byte, and the name in UTF-8.
@@ -68,6 +69,7 @@ class SessionOp(IntEnum):
     COMMAND = 2
     CLOSE = 3
     ACCESS = 5
+    PURGE = 8
 
 
 _COMMAND: Final = int(SessionOp.COMMAND)
@@ -82,7 +84,7 @@ class SessionHeader(NamedTuple):
     """The header that precedes a session's command.
 
     ``key`` is empty, or holds both hashes. ``caller`` is the name in the stamp, or empty. ``change`` is
-    the encoded `Access` of that operation.
+    what follows the numbers of an operation without a session.
     """
 
     op: SessionOp
@@ -97,6 +99,8 @@ class SessionHeader(NamedTuple):
     def __str__(self) -> str:
         if self.op is SessionOp.ACCESS:
             return "changes the access record"
+        if self.op is SessionOp.PURGE:
+            return "a step of a purge"
         if self.op is SessionOp.CLOSE:
             return f"closes session {self.session}"
         sender = f" of {self.caller!r}" if self.caller else ""
@@ -229,9 +233,11 @@ def unwrap(payload: bytes) -> tuple[SessionHeader | None, bytes]:
     op = _OPS.get(number)
     if op is None:
         raise CodecError(f"a session's payload of kind {number}: a newer mosaik wrote it")
-    if op is SessionOp.ACCESS:
+    if op is SessionOp.ACCESS or op is SessionOp.PURGE:
         if session or epoch or first_unanswered or sequence:
-            raise CodecError("a change of the access record has the numbers of a session")
+            raise CodecError(
+                f"a change of the {op.name.lower()} record has the numbers of a session"
+            )
         return SessionHeader(op, 0, caller=caller, change=payload[size:]), b""
     key = payload[_SIZE:size]
     header = SessionHeader(op, session, epoch, first_unanswered, sequence, key, caller)

@@ -21,6 +21,7 @@ import mosaik
 from mosaik.collections.replica import queue, table, vector
 from mosaik.encoding.codec import Codec
 from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.groups.runtime.purge.progress import PurgeReport
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines import Counter, KeyValue, Map
 from mosaik.machines.machine.evaluation.effects import CommandEffects
@@ -69,6 +70,7 @@ def codecs() -> dict[str, Codec[Any]]:
     found["class in a value"] = Codec(classes.Header)
     found["operator.status"] = Codec(GroupReport)
     found["operator.snapshot"] = Codec(SnapshotReport)
+    found["operator.purge"] = Codec(PurgeReport)
     found["operator.task"] = Codec(TaskReport)
     for module in (queue, table, vector):
         for name, value in vars(module).items():

@@ -28,6 +28,7 @@ from mosaik.groups.runtime.changes import (
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.groups.runtime.purge.progress import PurgeReport, begin_purge, report_purge
 from mosaik.groups.runtime.recorded_schema import RecordedSchema, read_schema
 from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.tasks import cancel_tasks, list_tasks, release_tasks, retry_tasks
@@ -229,6 +230,20 @@ class ReleaseTasks(_Operation, frozen=True, tag=27):
         return await release_tasks(running)
 
 
+class BeginPurge(_Operation, frozen=True, tag=32):
+    """Begin a purge. The result is its index."""
+
+    async def run(self, running: RunningGroup) -> int:
+        return await begin_purge(running)
+
+
+class GetPurge(_Operation, frozen=True, tag=33):
+    """Report the progress of the latest purge."""
+
+    async def run(self, running: RunningGroup) -> PurgeReport:
+        return await report_purge(running)
+
+
 class FinishKeyRotation(_Operation, frozen=True, tag=20):
     """Retire the keys before the operator's own. The result lists the members that were removed."""
 
@@ -259,6 +274,8 @@ ForCredentials = (
     | Upgrade
     | Reconfigure
     | TakeBackup
+    | BeginPurge
+    | GetPurge
     | ListTimers
     | CancelTimer
     | RetryTimer
@@ -273,7 +290,7 @@ Operation = ForCredentials | Revoke | FinishKeyRotation
 
 async def perform(running: RunningGroup, operation: Operation, sender: PeerId) -> object:
     """Carry out an operation and return its result. The errors are those of `mosaik.Operator`."""
-    if not isinstance(operation, GetStatus):
+    if not isinstance(operation, GetStatus | GetPurge):
         if running.has_ended:
             raise running.terminated()
         if running.state.fenced.value:  # It does not even know who is revoked.

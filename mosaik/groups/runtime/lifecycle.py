@@ -75,6 +75,7 @@ from mosaik.groups.runtime.machine.versions.code import require_stored_record
 from mosaik.groups.runtime.machine.versions.unpinned import refuse_unpinned
 from mosaik.groups.runtime.old_data import refuse_old_data
 from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.purge.member import PlannedReopen, Purger
 from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.reset_advice import advise_reset
 from mosaik.groups.runtime.rotation import RetiredKeys
@@ -220,6 +221,7 @@ class RunningGroup:
             node, config, self.bonds, self._driver, peering, self.host.activation.schemas
         )
         self.guard = self._driver.guard = BootstrapGuard(node, config, self.mesh)
+        self.purger = Purger(self)
         name = f"mosaik group {config.group_id.short}"
         self.task = self._loop.create_task(self._run(after), name=name)
 
@@ -285,6 +287,8 @@ class RunningGroup:
                 if self.has_ended and self.cause is not None:
                     # The group had already ended for another reason. Keep that one and its cause.
                     raise self.cause from self.cause.__cause__
+                if isinstance(error, PlannedReopen):
+                    continue
                 corruption = error if isinstance(error, CorruptEntry) else None
                 permanent = isinstance(error, _PERMANENT_ERRORS) or error is self._corruption
                 transient = is_transient(error)
@@ -583,6 +587,7 @@ class RunningGroup:
             applied = self.host.applier.applied
             self.activity.record("closed", f"closed at index {applied}", index=applied)
         self._driver.stop(self.terminated)
+        await self.purger.stop()
         await self.mesh.stop("the group was closed", self.terminated)
         await self.guard.stop()
         await self.retired_keys.save()

@@ -233,6 +233,10 @@ class EventHistory:
         self._start = 0
         #: The cumulative size before each event, and after the last one.
         self._offsets = array("q", [0])
+        self.end_holds()
+
+    def end_holds(self) -> None:
+        """Forget the dropped events that readers still need. Those readers get `Compacted`."""
         if self.holds is not None:
             self.holds = self.holds.emptied()
 

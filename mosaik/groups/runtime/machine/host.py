@@ -68,6 +68,15 @@ class MachineHost:
         self.authorize: Final = internals_of(machine).authorize
         self._loop: Final = asyncio.get_running_loop()
         self._is_readable = True
+        #: Called when the `PurgeRecord` may have changed.
+        self.on_purge: Callable[[], None] = lambda: None
+        self.applier.sessions.on_purge = self._on_purge_step
+
+    def _on_purge_step(self, index: int) -> None:
+        history = internals_of(self.machine).event_history
+        if history is not None and self.applier.sessions.purge.index == index:
+            history.drop_before(history.revision + 1)
+        self.on_purge()
 
     def _query_context(self) -> ApplyContext:
         return self.applier.context_at(self._log_time())
@@ -118,6 +127,7 @@ class MachineHost:
         self.requests.on_restored(self.applier.applied)
         self._publisher.on_restored(self.applier.applied, self.applier.version)
         self._on_state_replaced()
+        self.on_purge()
 
     def _on_state_replaced(self) -> None:
         self.leader.on_state_replaced()

@@ -59,6 +59,10 @@ class KeyRecord(Struct, frozen=True, array_like=True, tag=2, gc=False):
     index: int
     result: bytes
 
+    def after_purge(self, index: int) -> "KeyRecord":
+        """Return the record without a result from before the purge at ``index``."""
+        return replace(self, result=b"") if self.index < index else self
+
 
 class KeyTable:
     """The idempotency keys in use, from the oldest to the newest."""
@@ -71,8 +75,15 @@ class KeyTable:
         #: The sizes of the results that are not small, and their sum.
         self._large: OrderedDict[bytes, int] = OrderedDict()
         self._large_bytes = 0
+        self._purged = 0
         #: No record expires up to this log time.
         self.expires_after = 0
+
+    def purge(self, index: int) -> None:
+        """Drop all results so far. That happens as each is read, because there may be millions."""
+        self._purged = index
+        self._large.clear()
+        self._large_bytes = 0
 
     def export(self) -> list[KeyRecord]:
         # No record is ever moved, so the underlying dict has the same order. It is ten times faster.
@@ -118,13 +129,13 @@ class KeyTable:
             )
         if record is not None and record.hashes != hashes:
             return key_conflict(record.index)
-        return record
+        return None if record is None else record.after_purge(self._purged)
 
     def add(self, record: KeyRecord) -> None:
         key, size, large = record.hashes[:KEY_SIZE], len(record.result), self._large
         self._records[key] = record
         self._times.append(record.time_ms)
-        if size > _SMALL_RESULT:
+        if size > _SMALL_RESULT and record.index >= self._purged:
             large[key] = size
             self._large_bytes += size
             while self._large_bytes - large[oldest := next(iter(large))] >= MAX_RESULT_BYTES:

@@ -30,7 +30,7 @@ from mosaik._util.threads import LastingExecutor
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
-from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row
+from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row, without_purged
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.state_machine.protocol.isolation import Isolation
 from mosaik.state_machine.protocol.state_machine import Hasher, internals_of
@@ -134,7 +134,7 @@ class Capture:
     def _rows(self) -> Iterator[list[SessionState]]:
         rows: list[SessionState] = []
         size = 0
-        for row in self._sessions:
+        for row in without_purged(self._sessions):
             if size >= _BATCH_BYTES:
                 yield rows
                 rows, size = [], 0

@@ -321,3 +321,17 @@ class Inventory:
             recorded = [] if self.recorded is None else [self.recorded]
             needed = [*recorded, *self.valid, *self._pending, *self._pinned, *self._old]
             await self.archive.retain([*needed, *self._ahead], self._clusters)
+
+    async def delete_before(self, index: int) -> list[str] | None:
+        """Delete the files before ``index``, and return the names of those that are not this log's to delete.
+
+        Return None if the log, a backup or a transfer still needs one, or if a file is being written.
+        """
+        if min([self.pruned_index, *map(index_of, self._pinned)]) < index:
+            return None
+        self.has_garbage = True
+        await self.delete_unused(0)
+        async with self._deleting:
+            if self.has_garbage or self._writers:
+                return None
+            return await self.archive.names_except([*self.valid, *self._pending, *self._pinned])

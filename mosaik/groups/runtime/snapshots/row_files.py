@@ -55,6 +55,8 @@ log = logging.getLogger("mosaik.groups")
 _FORMAT: Final = 1
 #: A checkpoint is due after this fraction of a snapshot's entries or size, and at least its own size.
 _INTERVAL: Final = 0.2
+#: Seconds between two looks at the job.
+_POLL: Final = 0.1
 
 
 class _Header(msgspec.Struct):
@@ -155,11 +157,25 @@ class RowFiles:
             return
         error = file.error()
         self._port.activity.record("rows_corrupt", "the file of rows is corrupt", logging.ERROR)
+        self._corrupt.append(file)
+        self.rebuild(error)
+
+    def rebuild(self, reason: StorageError) -> None:
+        """Discard the file, and have the machine restored into a new one."""
         self._applier.readable_from = max(self._applier.readable_from, self._applier.applied)
         self._host.suspend()
-        self._corrupt.append(file)
         self.renew()
-        self._reopen(error)
+        self._reopen(reason)
+
+    async def delete_unused(self) -> None:
+        """Delete all directories but the one in use, or raise `OSError`."""
+        while self._has_garbage and self._job is not None:
+            await asyncio.wait([self._job], timeout=_POLL)  # The job may go on with checkpoints.
+        for directory in await self._directories():
+            if directory != self.file.path.parent:
+                await self._delete(directory)
+                with suppress(FileNotFoundError):
+                    await run_io(self._root, directory.rmdir)
 
     async def close(self, *, delete: bool) -> None:
         """Finish the checkpoint that is being written. The machine's rows stay readable."""

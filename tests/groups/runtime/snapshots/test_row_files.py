@@ -239,7 +239,7 @@ BUGS: dict[Any, Change] = {
         Runner.query, "self.rows.pool.require_intact()", "pass"
     ),
     test_weak_query_sees_no_earlier_state_during_a_rebuild: edits(
-        RowFiles._on_fault, "= max(", "= min("
+        RowFiles.rebuild, "= max(", "= min("
     ),
 }
 

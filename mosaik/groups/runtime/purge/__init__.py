@@ -1,0 +1,21 @@
+"""The purge, which erases from every member what has left the state.
+
+Theory of operation
+-------------------
+A purge begins with a log entry. Applying it drops the events and the cached results, which are all that
+the replicated state remembers of its past. So a snapshot from that index on is clean. The `PurgeRecord` is
+replicated too, and tells each member that it has work to do, however late and by whatever way it learns of
+it. Nothing depends on the caller after that entry.
+
+The members take *turns*, which they claim through the log. In its turn, a member
+
+1. takes ``keep`` snapshots and reads each back, so that the usual rules prune the log and delete the others;
+2. restores its file of rows from a snapshot, which drops free pages and the keys that separate pages;
+3. has its store rewritten;
+4. logs that it is done, and what it could not reach.
+
+Each step is safe at any time and may be repeated, so a member keeps no record of its own. After a crash it
+starts over. Turns only protect availability: that of an absent member is taken over without fencing.
+
+`member` does that work, and `progress` begins a purge and reports on it.
+"""

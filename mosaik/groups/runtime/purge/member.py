@@ -1,0 +1,269 @@
+"""`Purger`, which does this member's part of a purge."""
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Final, Protocol
+
+from mosaik._util.loops import run_io
+from mosaik._util.pacing import Backoff
+from mosaik.encoding.digest import short
+from mosaik.errors import (
+    GroupTerminated,
+    MosaikError,
+    Offline,
+    OutcomeUnknown,
+    SnapshotUnavailable,
+    StorageError,
+    StorageUnavailable,
+)
+from mosaik.groups._host import HostNode
+from mosaik.groups.bonds.mesh import Mesh
+from mosaik.groups.runtime.log.open import OpenedLog
+from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.purge_record import (
+    Claim,
+    Finish,
+    PurgeRecord,
+    PurgeStep,
+    TurnOutcome,
+)
+from mosaik.groups.runtime.port import CorePort
+from mosaik.groups.runtime.requests.owner import Requests
+from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.resume import may_be_durable
+from mosaik.groups.runtime.snapshots.row_files import RowFiles
+from mosaik.primitives.membership import Configuration, Replica
+from mosaik.state_machine.protocol.state_machine import internals_of
+from mosaik.storage.store.erase import erase_pruned
+
+#: Seconds between two looks at a purge. It waits for the log, bonds and files, which share no event.
+POLL: Final = 0.1
+#: Seconds for which a leader leaves a free turn to the others, so that leadership moves only once.
+_LEADER_DELAY: Final = 1.0
+#: Seconds for which a turn waits for a backup or a transfer of old data.
+_HELD_TIMEOUT: Final = 60.0
+#: Seconds before a failed turn is repeated. A store that failed more often would end the group.
+_MIN_BACKOFF: Final = 90.0
+_MAX_BACKOFF: Final = 3600.0
+#: The most texts in a step, and the most characters of each.
+_MAX_TEXTS: Final = 16
+_MAX_TEXT: Final = 500
+#: The problems with which a member cannot take its turn. A stalled store may just be rewriting its files.
+_ABSENT: Final = frozenset({"ended", "store_unavailable", "disk_full", "quarantined", "diverged"})
+
+
+class PlannedReopen(StorageError):
+    """The reason for reopening a store that has not failed."""
+
+
+class _Group(Protocol):
+    """The members of `RunningGroup` that the purger uses."""
+
+    node: HostNode
+    port: CorePort
+    host: MachineHost
+    requests: Requests
+    snapshots: SnapshotManager
+    mesh: Mesh
+    opened: OpenedLog | None
+    row_files: RowFiles | None
+
+    @property
+    def leader_timeout(self) -> float: ...
+
+
+def limit_texts(texts: Iterable[str]) -> tuple[str, ...]:
+    """Shorten texts for a log entry. A path need not be valid Unicode."""
+    valid = [each.encode(errors="replace").decode()[:_MAX_TEXT] for each in texts]
+    if len(valid) > _MAX_TEXTS:
+        valid[_MAX_TEXTS:] = [f"{len(valid) - _MAX_TEXTS} more like these"]
+    return tuple(valid)
+
+
+class Purger:
+    """Follows the `PurgeRecord`. It has a task only while this member may have work to do."""
+
+    def __init__(self, group: _Group) -> None:
+        self._group: Final = group
+        self._port: Final = group.port
+        self._applier: Final = group.host.applier
+        self._loop: Final = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+        #: When the turn was last seen with a member that is present.
+        self._held_at = -inf
+        #: The purge in which this member's turn has failed, and when to repeat it.
+        self._failed_index, self._retry_at = 0, -inf
+        self._backoff: Final = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
+        group.host.on_purge = self._start
+
+    @property
+    def record(self) -> PurgeRecord:
+        return self._applier.sessions.purge
+
+    def is_present(self, peer: bytes) -> bool:
+        """Return True if a member could take its turn, by the statuses that were last asked for."""
+        if peer == self._port.peer:
+            return not self._port.fenced.value
+        statuses = self._group.mesh.statuses
+        if not self._port.bonds.contains_peer(peer) or statuses.is_silent(peer):
+            return False
+        reply = statuses.recent(peer)
+        return reply is None or _ABSENT.isdisjoint(reply.problems)
+
+    def has_majority(self, configuration: Configuration, without: bytes = b"") -> bool:
+        """Return True if the voters that are present are a majority, even ``without`` one."""
+        voters = [each.peer for each in configuration.voters]
+        return 2 * sum(each != without and self.is_present(each) for each in voters) > len(voters)
+
+    async def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def _start(self) -> None:
+        if self.record.index and (self._task is None or self._task.done()):
+            self._task = self._loop.create_task(self._run(), name="mosaik purge")
+
+    async def _run(self) -> None:
+        self._held_at = self._loop.time()
+        while self._may_have_work():
+            if self.record.index != self._failed_index or self._loop.time() >= self._retry_at:
+                with suppress(MosaikError):  # The group has no leader, or the store is closed.
+                    await self._try_turn()
+            await asyncio.sleep(POLL)
+
+    def _may_have_work(self) -> bool:
+        record, core, view = self.record, self._port.core, self._port.view
+        if not record.index or self._port.fenced.value:
+            return False
+        if core is None or view is None or record.holder == core.replica:
+            return True
+        outcome = record.outcome_of(core.replica)
+        # A log that reaches further back than its outcome says was put back from a copy.
+        return outcome is None or bool(outcome.error) or view.pruned_index < record.index
+
+    async def _try_turn(self) -> None:
+        await self._group.mesh.statuses.refresh()
+        await self._group.requests.catch_up()  # A replay passes through turns that have long ended.
+        core = self._port.core
+        if core is None or not self._may_have_work():
+            return
+        replica, configuration = core.replica, core.view.configuration
+        if self.record.holder != replica and self._may_claim(
+            configuration, is_leader=core.view.is_leader
+        ):
+            await self._group.requests.log_purge_step(Claim(replica, self.record.holder))
+        if self.record.holder == replica:
+            index = self.record.index
+            outcome = await self._take_turn(replica, index)
+            current = self._applier.metadata(b"").configs[-1][1]
+            gone = [it.replica for it in self.record.outcomes if not current.find(it.replica)]
+            await self._log(Finish(index, outcome, tuple(gone)))
+
+    def _may_claim(self, configuration: Configuration, *, is_leader: bool) -> bool:
+        record, now = self.record, self._loop.time()
+        if (holder := record.holder) is not None:
+            if configuration.find(holder) and self.is_present(holder.peer):
+                self._held_at = now
+            return now - self._held_at > self._group.leader_timeout
+        waiting = [each for each in configuration.members if not record.outcome_of(each.replica)]
+        return not is_leader or len(waiting) <= 1 or now - self._held_at > _LEADER_DELAY
+
+    async def _log(self, step: PurgeStep) -> None:
+        """Submit a step until it is applied."""
+        while not self._port.fenced.value:
+            with suppress(Offline, OutcomeUnknown):
+                await self._group.requests.log_purge_step(step)
+                return
+            await asyncio.sleep(POLL)
+
+    async def _take_turn(self, replica: Replica, index: int) -> TurnOutcome:
+        activity = self._port.activity
+        try:
+            remains = await self._replace_snapshots(replica, index)
+            await self._hand_over()
+            await self._rebuild_rows(index)
+            remains += await self._rewrite_store()
+            remains += await self._find_copies()
+        except GroupTerminated:
+            raise
+        except Exception as error:  # noqa: BLE001 - a third-party store may raise anything
+            self._failed_index = index
+            self._retry_at = self._loop.time() + self._backoff.next()
+            activity.record("purge_failed", "the purge failed", logging.ERROR, detail=str(error))
+            return TurnOutcome(replica, limit_texts([f"{type(error).__name__}: {error}"])[0])
+        # Only now, so that a watcher which keeps up has had its events.
+        if (history := internals_of(self._group.host.machine).event_history) is not None:
+            history.end_holds()
+        self._backoff.reset()
+        activity.record("purged", f"erased what was deleted before index {index}", index=index)
+        return TurnOutcome(replica, remains=limit_texts(remains))
+
+    async def _replace_snapshots(self, replica: Replica, index: int) -> list[str]:
+        snapshots = self._group.snapshots
+        snapshots.purge_index = index
+        try:
+            for _ in range(snapshots.policy.keep):
+                # This changes nothing, but gives the snapshot an index of its own in an idle group.
+                await self._log(Claim(replica, replica))
+                await snapshots.take()
+            return await self._delete_snapshots(index)
+        finally:
+            snapshots.purge_index = 0
+
+    async def _delete_snapshots(self, index: int) -> list[str]:
+        deadline = self._loop.time() + _HELD_TIMEOUT
+        while self._loop.time() < deadline:
+            inventory = self._group.snapshots.require_inventory()
+            if (names := await inventory.delete_before(index)) is not None:
+                url = inventory.archive.store.url
+                return [f"{name} in {url}, a snapshot that this log does not own" for name in names]
+            self._port.wake()
+            await asyncio.sleep(POLL)
+        raise SnapshotUnavailable(
+            "a backup, or a member that is catching up, still reads the old log; let it finish"
+        )
+
+    async def _hand_over(self) -> None:
+        """Stop leading, if the others can serve without this member."""
+        deadline = self._loop.time() + self._group.leader_timeout
+        while (view := self._port.view) is not None and self._loop.time() < deadline:
+            is_following = view.leader is not None and not view.is_leader
+            if is_following or not self.has_majority(view.configuration, self._port.peer):
+                return
+            self._port.resign()
+            await asyncio.sleep(POLL)
+
+    async def _rebuild_rows(self, index: int) -> None:
+        if (files := self._group.row_files) is None:
+            return
+        if self._group.snapshots.restored_index < index:
+            files.rebuild(PlannedReopen("the file of rows is being rebuilt for a purge"))
+        while self._applier.is_rebuilding:  # noqa: ASYNC110 - see `POLL`
+            await asyncio.sleep(POLL)
+        await files.delete_unused()
+
+    async def _rewrite_store(self) -> list[str]:
+        if (opened := self._group.opened) is None:
+            raise StorageUnavailable("the store is being opened; try again shortly")
+        store = opened.store
+        is_rewritten = await opened.call(partial(erase_pruned, store, opened.storage))
+        remains = [f"{path}, a copy of the store" for path in await opened.call(store.copies)]
+        if not is_rewritten and (store.needs_checks or not opened.volatile):
+            what = "the server's own files" if store.is_remote else "the free space"
+            remains.insert(0, f"{what} of its store ({opened.describe().engine})")
+        return remains
+
+    async def _find_copies(self) -> list[str]:
+        remains: list[str] = []
+        if may_be_durable(self._group.host.machine):
+            remains.append("the files that its state machine keeps itself")
+        if (data_dir := self._group.node.data_dir) is not None:
+            pattern = f"applied-{short(self._port.config.group_id)}-*.backup"
+            found = await run_io(data_dir, lambda: sorted(data_dir.glob(pattern)))
+            remains += [f"{path}, which may hold commands that the group lacks" for path in found]
+        return remains

@@ -1,0 +1,51 @@
+"""A machine factory whose process dies at the step of a purge that a file names."""
+
+import os
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+from mosaik.groups.runtime.purge.member import Purger
+from mosaik.groups.runtime.snapshots.manager import SnapshotManager
+from mosaik.groups.runtime.snapshots.restore import Restorer
+from mosaik.groups.runtime.snapshots.row_files import RowFiles
+from mosaik.storage.backends.lmdb import engine
+from mosaik.storage.backends.sqlite.engine import SqliteEngine
+from mosaik.storage.snapshots.archive import SnapshotArchive
+from mosaik.storage.snapshots.file import FileSnapshotStore
+from mosaik.storage.store.store import EngineStore
+from tests.groups.runtime.purge.people import BACKENDS, People
+
+#: The function before which each step dies, and the members that come by there.
+STEPS: Final[dict[str, tuple[object, str, tuple[str, ...]]]] = {
+    "claimed": (Purger, "_replace_snapshots", BACKENDS),
+    "written": (SnapshotArchive, "verify", BACKENDS),
+    "read back": (SnapshotManager, "_compact", BACKENDS),
+    "pruned": (FileSnapshotStore, "delete", BACKENDS),
+    "deleted": (Purger, "_hand_over", BACKENDS),
+    "rows dropped": (Restorer, "restore", ("sqlite",)),
+    "rows restored": (RowFiles, "delete_unused", ("sqlite",)),
+    "trimmed": (EngineStore, "rewrite", BACKENDS),
+    "vacuumed": (SqliteEngine, "sync", ("sqlite",)),
+    "copying": (engine, "copy_engine", ("lmdb",)),
+    "copied": (engine, "rename_synced", ("lmdb",)),
+    "rewritten": (Purger, "_find_copies", BACKENDS),
+}
+
+
+def create() -> People:
+    if "--parent" in sys.argv:  # The test's own process creates the machine too.
+        trigger = Path(sys.argv[sys.argv.index("--config") + 1]).with_suffix(".die")
+        for step, (owner, name, _) in STEPS.items():
+            setattr(owner, name, _dying(getattr(owner, name), step, trigger))
+    return People()
+
+
+def _dying(original: Any, step: str, trigger: Path) -> Any:
+    def call(*arguments: Any) -> Any:
+        if trigger.exists() and trigger.read_text() == step:
+            trigger.unlink()
+            os._exit(9)
+        return original(*arguments)
+
+    return call

@@ -1,0 +1,331 @@
+"""Purges of groups in this process, with a planted bug for each place that holds a deleted value."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from mosaik import Machine, Network, SnapshotPolicy, backfill, command
+from mosaik.config import MIN_ROW_MEMORY
+from mosaik.coordination import KV, watch
+from mosaik.errors import Compacted, ConfigError, Rejected, ResultUnavailable, VersionNotInForce
+from mosaik.groups.runtime.machine.host import MachineHost
+from mosaik.groups.runtime.machine.idempotency import KeyRecord
+from mosaik.groups.runtime.machine.purge_record import (
+    Begin,
+    Claim,
+    Finish,
+    PurgeRecord,
+    TurnOutcome,
+)
+from mosaik.groups.runtime.machine.session_table import SessionTable
+from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
+from mosaik.groups.runtime.purge.member import Purger
+from mosaik.groups.runtime.snapshots.row_files import RowFiles
+from mosaik.machines import Counter, KeyValue
+from mosaik.machines.key_value.ranges import Range
+from mosaik.primitives.encryption import EncryptionKey
+from mosaik.primitives.membership import Replica
+from mosaik.state_machine.protocol.events import EventRequest
+from mosaik.storage.backends.free_space import FreeSpace
+from mosaik.storage.snapshots import file
+from mosaik.storage.store.store import EngineStore
+from tests.groups.fakes import KEY, fast
+from tests.groups.runtime.purge.people import BACKENDS, MARK, People, add_until, holders
+from tests.planting import Change, edits, skips
+from tests.waiting import until
+
+
+class Nodes:
+    """Nodes that are named after their backends. The one on SQLite keeps its rows in a file."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.networks: dict[str, Network] = {}
+        self.groups: dict[str, Any] = {}
+        self.voters = 1
+
+    async def start(self, *backends: str, machine: Any = People, **options: Any) -> Any:
+        self.voters = max(self.voters, len(backends))
+        config = fast(
+            bootstrap_expect=self.voters, election_timeout=1, forward_timeout=20, query_timeout=20
+        )
+        for name in backends:
+            pytest.importorskip({"sqlite": "sqlite3", "rocksdb": "rocksdict"}.get(name, name))
+            peers = [each.addresses[0] for each in self.networks.values()]
+            network = self.networks[name] = Network(
+                "purge",
+                data_dir=self.directory / name,
+                listen="127.0.0.1:0",
+                bootstrap=peers,
+                **options,
+            )
+            await network.start()
+            self.groups[name] = (
+                network.groups()
+                .with_key(KEY)
+                .with_row_storage("file" if name == "sqlite" else "memory", memory=MIN_ROW_MEMORY)
+                .with_snapshots(SnapshotPolicy(keep=2, history=3600))
+                .with_consensus_config(config)
+                .with_state_machine(machine())
+                .with_log_storage(name)
+                .join()
+            )
+        for group in self.groups.values():
+            await group.when().online()
+        return self.groups[backends[0]]
+
+    async def stop(self, name: str) -> None:
+        await self.networks.pop(name).close()
+        del self.groups[name]
+
+    async def store_and_delete(self) -> None:
+        first = next(iter(self.groups.values()))
+        await first.execute(People.put(MARK), idempotency_key="first")
+        for group in self.groups.values():
+            await group.query(People.totals())
+            await group.snapshot()
+            if (files := group._running.row_files) is not None:
+                await files._job
+        # Without a session, so that the first command's result stays cached.
+        await first._running.requests.execute(People.erase(MARK))
+
+    def snapshots(self, name: str) -> list[Path]:
+        return sorted((self.directory / name / "snapshots").glob("*.snap"))
+
+
+@pytest.fixture
+async def nodes(tmp_path: Path) -> AsyncIterator[Nodes]:
+    nodes = Nodes(tmp_path)
+    yield nodes
+    for name in [*nodes.networks]:
+        await nodes.stop(name)
+
+
+async def first_event(group: Any, since: int = 0) -> object:
+    try:
+        return (await anext(watch(group, "people", type=str, since=since))).value
+    except Compacted:
+        return Compacted
+
+
+async def check_sole_member(nodes: Nodes) -> None:
+    group = await nodes.start("sqlite")
+    await nodes.store_and_delete()
+    assert not (await group.purge()).outstanding, "the purge is incomplete"
+    assert not holders(nodes.directory), "the purge is incomplete"
+    assert await first_event(group) is Compacted, "the purge is incomplete"
+    assert len(nodes.snapshots("sqlite")) == 2
+
+
+async def test_purge_of_idle_sole_member_erases_value(nodes: Nodes) -> None:
+    await check_sole_member(nodes)
+
+
+BUGS = {
+    "events stay": edits(MachineHost._on_purge_step, "history.revision + 1", "0"),
+    "results of keys stay": edits(KeyRecord.after_purge, "self.index < index", "False"),
+    "results of sessions stay": edits(SessionTable._apply_purge, "len(session.results)", "0"),
+    "pages stay": skips(RowFiles.rebuild),
+    "free space stays": skips(EngineStore.rewrite),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+async def test_search_finds_value_that_planted_bug_leaves(
+    nodes: Nodes, bug: Change, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bug.plant(monkeypatch)
+    with pytest.raises(AssertionError, match="the purge is incomplete"):
+        await check_sole_member(nodes)
+
+
+async def test_watcher_that_is_behind_is_told_of_lost_events(nodes: Nodes) -> None:
+    group = await nodes.start("lmdb")
+    since = (await group.read_events(EventRequest("people"))).revision
+    await nodes.store_and_delete()
+    await group.purge()
+    assert await first_event(group, since) is Compacted
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize("backends", [BACKENDS, BACKENDS[:1]], ids=["three", "one"])
+async def test_purge_under_load_erases_value_and_fails_no_command(
+    nodes: Nodes, backends: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start(*backends)
+    await nodes.store_and_delete()
+    places = {"/".join(each.split("/")[:2]) for each in holders(nodes.directory)}
+    assert len(places) > 2 * len(backends)
+    assert "sqlite/rows" in places
+    assert await first_event(group) == MARK
+    take_turn, turns = Purger._take_turn, list[str]()
+
+    async def watched(*arguments: Any) -> TurnOutcome:
+        turns.append("begins")
+        outcome = await take_turn(*arguments)
+        turns.append("ends")
+        return outcome
+
+    monkeypatch.setattr(Purger, "_take_turn", watched)
+    results, stop = list[int](), list[object]()
+    load = asyncio.gather(*(add_until(each, results, stop) for each in nodes.groups.values()))
+    report = await group.purge()
+    stop.append(True)
+    await load
+    assert (report.outstanding, report.pauses_commands) == ((), len(backends) == 1)
+    assert turns == ["begins", "ends"] * len(backends)
+    assert not holders(nodes.directory)
+    assert sorted(results) == [*range(1, len(results) + 1)]
+    for name, each in nodes.groups.items():
+        assert len(nodes.snapshots(name)) >= 2
+        assert await first_event(each) is Compacted
+        with pytest.raises(ResultUnavailable):
+            await each.execute(People.put(MARK), idempotency_key="first")
+        assert await each.query(People.totals()) == (len(results), 300)
+        assert not each._running.activity.counters.store_failures
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_absent_member_purges_when_it_returns(nodes: Nodes, is_removed: bool) -> None:
+    await nodes.start(*BACKENDS)
+    await nodes.store_and_delete()
+    group, peer = nodes.groups["lmdb"], nodes.groups["sqlite"]._running.node.peer
+    await nodes.stop("sqlite")
+    await group.execute(People.add())
+    if is_removed:
+        await group.remove(peer)
+    report = await group.purge()
+    assert report.outstanding == (() if is_removed else (peer.hex(),))
+    assert report.pauses_commands
+    assert {each.split("/")[0] for each in holders(nodes.directory)} == {"sqlite"}
+    returned = await nodes.start("sqlite")
+    await until(lambda: len(group._running.purger.record.outcomes) == 3)
+    assert not holders(nodes.directory)
+    assert await returned.query(People.totals()) == (1, 300)
+
+
+async def test_corrupt_new_snapshot_deletes_nothing(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start("lmdb")
+    await nodes.store_and_delete()
+    before, publish = nodes.snapshots("lmdb"), file._publish
+
+    def corrupt(partial: Path, path: Path) -> None:
+        partial.write_bytes(partial.read_bytes()[:-1])
+        publish(partial, path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(file, "_publish", corrupt)
+        (member,) = (await group.purge()).members
+    assert (member.state, nodes.snapshots("lmdb")) == ("failed", before)
+    assert not (await group.inspect()).log.pruned_index
+    assert not (await group.purge()).outstanding
+    assert not holders(nodes.directory)
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+async def test_rewrite_without_room_is_reported_and_group_serves(
+    nodes: Nodes, backend: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start(backend)
+    edits(FreeSpace.require_for_rewrite, "self.spare()", "-1").plant(monkeypatch)
+    (member,) = (await group.purge()).members
+    assert "StorageFull" in member.error
+    assert (await group.execute(People.add())).result == 1
+    assert not group._running.activity.counters.store_failures
+
+
+async def test_copies_that_may_hold_commands_are_named_and_kept(nodes: Nodes) -> None:
+    group = await nodes.start("sqlite")
+    backup = nodes.directory / "sqlite" / f"applied-{group.id.short}-00-7.backup"
+    rescued = next(nodes.directory.rglob("*.db")).with_name("mosaik-x.rescued")
+    backup.touch()
+    rescued.mkdir()
+    (member,) = (await group.purge()).members
+    for path in backup, rescued:
+        assert path.exists()
+        assert any(path.name in each for each in member.remains)
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+async def test_purged_encrypted_store_restarts_without_another_turn(
+    nodes: Nodes, backend: str
+) -> None:
+    key = EncryptionKey.generate()
+    group = await nodes.start(backend, encryption_key=key)
+    await nodes.store_and_delete()
+    (member,) = (await group.purge()).members
+    assert (member.state, member.remains) == ("done", ())
+    snapshots = nodes.snapshots(backend)
+    await nodes.stop(backend)
+    group = await nodes.start(backend, encryption_key=key)
+    with pytest.raises(ResultUnavailable):
+        await group.execute(People.put(MARK), idempotency_key="first")
+    await group._running.purger._task
+    assert nodes.snapshots(backend) == snapshots
+
+
+async def test_purge_of_key_value_erases_old_revisions(nodes: Nodes) -> None:
+    group = await nodes.start("sqlite", machine=KeyValue)
+    kv = KV(group)
+    revision = await kv.put("ann", MARK.encode())
+    await kv.put(MARK, b"")
+    await kv.delete(MARK)
+    await kv.put("ann", b"new")
+    assert holders(nodes.directory)
+    assert not (await group.purge()).outstanding
+    assert not holders(nodes.directory)
+    with pytest.raises((Rejected, Compacted), match="compacted"):
+        await group.query(Range("ann", revision=revision))
+    assert await kv.put("bob", b"") == revision + 4
+
+
+async def test_unfinished_backfill_is_named(nodes: Nodes) -> None:
+    class Stuck(Machine, name="stuck"):
+        notes: dict[str, str] = {}
+
+        @command
+        def begin(self) -> None:
+            self.notes[MARK] = ""
+            self.context.start(Stuck.visit(), key="visit")
+
+        @backfill(over="notes")
+        def visit(self, key: str, note: str) -> None:
+            raise ValueError
+
+    group = await nodes.start("sqlite", machine=Stuck)
+    await group.execute(Stuck.begin())
+    assert "the backfill visit had not ended" in (await group.purge()).remains[0]
+
+
+async def test_machine_without_snapshots_is_refused(nodes: Nodes) -> None:
+    class Plain(Counter):
+        @property
+        def supports_snapshots(self) -> bool:
+            return False
+
+    group = await nodes.start("sqlite", machine=Plain)
+    with pytest.raises(ConfigError, match="a purge replaces the log"):
+        await group.purge()
+
+
+async def test_purge_beside_older_member_is_refused(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start("sqlite")
+    monkeypatch.setattr(GroupProtocol, "common_to", lambda *_: 6)
+    with pytest.raises(VersionNotInForce, match="on every member"):
+        await group.purge()
+
+
+def test_turn_of_earlier_purge_does_not_count_for_later_one() -> None:
+    one, other = (Replica(name * 32, bytes(16), 0) for name in (b"a", b"b"))
+    record = PurgeRecord().after(Begin(), 1).after(Claim(one, None), 2).after(Begin(), 3)
+    assert record.after(Claim(other, None), 4).holder == one
+    assert record.after(Finish(1, TurnOutcome(one)), 4) == PurgeRecord(3)
