@@ -122,6 +122,7 @@ nav:
           - how-to/manage-snapshots.md
           - how-to/keep-rows-on-disk.md
           - how-to/back-up-and-move.md
+          - how-to/erase-data.md
           - how-to/repair-a-store.md
           - how-to/recover-from-quorum-loss.md
       - Secure:
