@@ -17,8 +17,8 @@ from mosaik.groups.runtime.state import FENCED
 from mosaik.groups.runtime.timers import catch_up, list_sweeps
 from mosaik.primitives.membership import Replica
 
-#: Seconds for which a caller waits for absent members, who may only be reopening their stores.
-_PATIENCE: Final = 3.0
+#: The number of reports for which a caller waits for absent members, who may only be reopening their stores.
+_PATIENCE: Final = 15
 _OUT_OF_REACH: Final = (
     "backups and exports, and the copies applied-*.backup and *.rescued",
     "the disks of former members, and stores left behind by `mosaik log copy`",
@@ -144,8 +144,7 @@ def _report_member(running: RunningGroup, replica: Replica) -> MemberPurgeReport
 
 async def follow_purge(index: int, ask: Callable[[], Awaitable[PurgeReport]]) -> PurgeReport:
     """Ask for reports until no member can do more for the purge at ``index``, and return the last one."""
-    clock = asyncio.get_running_loop().time
-    active_at = clock()
+    idle = 0
     while True:
         report = await ask()
         states = {each.state for each in report.members}
@@ -153,8 +152,8 @@ async def follow_purge(index: int, ask: Callable[[], Awaitable[PurgeReport]]) ->
         if is_current and states <= {"done", "failed"}:
             return report
         if report.has_quorum and (not is_current or states & {"working", "waiting"}):
-            active_at = clock()
-        elif clock() - active_at > _PATIENCE:
+            idle = 0
+        elif (idle := idle + 1) > _PATIENCE:
             if is_current:
                 return report
             raise unconfirmed_purge("the group has lost its quorum")

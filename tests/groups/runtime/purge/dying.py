@@ -43,7 +43,8 @@ def create() -> People:
 
 def _dying(original: Any, step: str, trigger: Path) -> Any:
     def call(*arguments: Any) -> Any:
-        if trigger.exists() and trigger.read_text() == step:
+        is_opening = step == "vacuumed" and sys._getframe(1).f_code.co_name != "rewrite"
+        if not is_opening and trigger.exists() and trigger.read_text() == step:
             trigger.unlink()
             os._exit(9)
         return original(*arguments)

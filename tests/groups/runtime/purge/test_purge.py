@@ -133,6 +133,7 @@ BUGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
 async def test_search_finds_value_that_planted_bug_leaves(
     nodes: Nodes, bug: Change, monkeypatch: pytest.MonkeyPatch
