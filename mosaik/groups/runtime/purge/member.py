@@ -42,7 +42,7 @@ from mosaik.storage.store.erase import erase_pruned
 
 #: Seconds between two looks at a purge. It waits for the log, bonds and files, which share no event.
 POLL: Final = 0.1
-#: Seconds for which a leader leaves a free turn to the others, so that leadership moves only once.
+#: Seconds for which a leader leaves a free turn to the others, so that leadership moves less often.
 _LEADER_DELAY: Final = 1.0
 #: Seconds for which a turn waits for a backup or a transfer of old data.
 _HELD_TIMEOUT: Final = 60.0
@@ -242,9 +242,11 @@ class Purger:
         if (files := self._group.row_files) is None:
             return
         if self._group.snapshots.restored_index < index:
+            self._port.is_reopen_planned = True
             files.rebuild(PlannedReopen("the file of rows is being rebuilt for a purge"))
         while self._applier.is_rebuilding:  # noqa: ASYNC110 - see `POLL`
             await asyncio.sleep(POLL)
+        self._port.is_reopen_planned = False
         await files.delete_unused()
 
     async def _rewrite_store(self) -> list[str]:

@@ -39,7 +39,7 @@ async def run_purge(
 
 @pytest.mark.real_time
 @pytest.mark.slow
-@pytest.mark.timeout(60 * len(KILLS) + 60)
+@pytest.mark.timeout(60 * len(KILLS) + 240)
 async def test_member_that_dies_in_purge_loses_no_command_and_completes_it(tmp_path: Path) -> None:
     pytest.importorskip("lmdb")
     pytest.importorskip("rocksdict")

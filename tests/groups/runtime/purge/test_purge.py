@@ -143,6 +143,23 @@ async def test_search_finds_value_that_planted_bug_leaves(
         await check_sole_member(nodes)
 
 
+async def test_query_waits_while_rows_are_rebuilt(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start("sqlite")
+    await group.execute(People.add())
+    rebuild, queries = RowFiles.rebuild, list[Any]()
+
+    def rebuild_between_queries(*arguments: Any) -> None:
+        queries.append(asyncio.ensure_future(group.query(People.totals())))
+        rebuild(*arguments)
+        queries.append(asyncio.ensure_future(group.query(People.totals())))
+
+    monkeypatch.setattr(RowFiles, "rebuild", rebuild_between_queries)
+    await group.purge()
+    assert await asyncio.gather(*queries) == [(1, 0), (1, 0)]
+
+
 async def test_watcher_that_is_behind_is_told_of_lost_events(nodes: Nodes) -> None:
     group = await nodes.start("lmdb")
     since = (await group.read_events(EventRequest("people"))).revision
