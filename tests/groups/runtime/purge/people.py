@@ -9,7 +9,7 @@ import zstandard
 from mosaik import Machine, Table, command, query
 
 MARK: Final = "erase.me@example.com"
-BACKENDS: Final = ("sqlite", "lmdb", "rocksdb")
+BACKENDS: Final[tuple[str, ...]] = ("sqlite", "lmdb", "rocksdb")
 
 
 class People(Machine, name="people"):
@@ -49,7 +49,7 @@ async def add_until(handle: Any, results: list[int], stop: list[object]) -> None
 
 def holders(directory: Path) -> list[str]:
     """Return the files that hold the mark, as they are or in any compressed frame."""
-    found = []
+    found: list[str] = []
     for path in sorted(directory.rglob("*")):
         with suppress(FileNotFoundError):
             if path.is_file() and "lock" not in path.name.lower() and _holds(path.read_bytes()):

@@ -17,7 +17,7 @@ from tests.run import ROOT
 
 KILLS = [("vacuumed", "sqlite"), ("copied", "lmdb")]
 if os.environ.get("MOSAIK_PURGE_KILLS") == "all":
-    KILLS = [(step, backend) for step, (*_, backends) in STEPS.items() for backend in backends]
+    KILLS[:] = [(step, backend) for step, (*_, backends) in STEPS.items() for backend in backends]
 
 
 async def run_purge(

@@ -34,7 +34,7 @@ from mosaik.storage.snapshots import file
 from mosaik.storage.store.store import EngineStore
 from tests.groups.fakes import KEY, fast
 from tests.groups.runtime.purge.people import BACKENDS, MARK, People, add_until, holders
-from tests.planting import Change, edits, skips
+from tests.planting import Change, edits, returns, skips
 from tests.waiting import until
 
 
@@ -337,7 +337,7 @@ async def test_purge_beside_older_member_is_refused(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     group = await nodes.start("sqlite")
-    monkeypatch.setattr(GroupProtocol, "common_to", lambda *_: 6)
+    returns(GroupProtocol.common_to, 6).plant(monkeypatch)
     with pytest.raises(VersionNotInForce, match="on every member"):
         await group.purge()
 
