@@ -5,7 +5,8 @@ Theory of operation
 A copy uses only the storage contract. While a log is being written it is *quarantined*: a node that
 is started on it by mistake does not take part in its group. The quarantine lasts until everything
 has been read back and compared. One transaction then activates all logs of the store. An
-interrupted copy therefore leaves a harmless store, which must be removed before the next attempt.
+interrupted copy therefore leaves a harmless store. Its logs get their cluster id only with that transaction,
+which tells them from a replica that its group has quarantined, and lets the next attempt replace them.
 
 A copy keeps the log's store id, so it is the *same replica* in a new location. The source and the
 copy must never both be used: each would lack the votes and acknowledgements that the other has
@@ -51,11 +52,7 @@ _SLICE: Final = 1 << 20
 
 def require_finished(headers: Sequence[LogHeader], url: str) -> None:
     """Refuse a store that an interrupted copy or restore left behind, because its logs are incomplete."""
-    begun = [
-        header
-        for header in headers
-        if header.hard_state.quarantine and not header.hard_state.cluster_id
-    ]
+    begun = [header for header in headers if header.hard_state.is_unfinished_copy]
     # A transfer begins all logs first and activates them together at the end.
     all_quarantined = len(headers) > 1 and all(header.hard_state.quarantine for header in headers)
     unfinished = [header for header in begun if header.last_id.index or all_quarantined]
@@ -64,9 +61,7 @@ def require_finished(headers: Sequence[LogHeader], url: str) -> None:
             unfinished[0].last_id.index + 1,
             (
                 f"the log of group {short(unfinished[0].identity.group)} is incomplete, "
-                "because `mosaik log copy` or `restore` was interrupted; remove this store "
-                "and repeat the command. If the restore added to a store with other logs, discard only "
-                "its own, with `mosaik log reset --group ID`"
+                "because `mosaik log copy` or `restore` was interrupted; repeat that command"
             ),
             url=url,
         )
@@ -86,32 +81,39 @@ def read_entries(
         raise CorruptEntry(previous.index, "it is not the log's expected last entry")
 
 
-def require_new_target(store: Store, adding: Sequence[LogIdentity] | None = None) -> None:
-    """Refuse a destination that is volatile (`ConfigError`) or has logs (`StorageMismatch`).
+def prepare_target(store: Store, logs: Sequence[LogIdentity], *, is_adding: bool = False) -> None:
+    """Delete what an interrupted transfer of these logs has left in a destination.
 
-    With ``adding``, only the logs of those groups count, unless they are empty and in no cluster.
+    Refuses one that is volatile (`ConfigError`) or has other logs (`StorageMismatch`). With ``is_adding``,
+    only the logs of the same groups count. Those never do if they are empty and in no cluster.
     """
     description = store.describe()
     if Capability.KILL_SAFE not in description.capabilities:
         raise ConfigError(
             f"{description.url} does not outlive this process; choose a durable store"
         )
-    existing = store.logs()
-    if adding is not None:
-        families = {(each.key, each.machine) for each in adding}
-        existing = [
-            each
-            for each in existing
-            if (each.key, each.machine) in families and not _is_blank(store, each.group)
-        ]
+    families = {(each.key, each.machine) for each in logs}
+    existing: list[LogIdentity] = []
+    unfinished: list[LogIdentity] = []
+    for each in store.logs():
+        if (each.key, each.machine) not in families:
+            if not is_adding:
+                existing.append(each)
+        elif store.shared.catalog.get(each.group).hard_state.is_unfinished_copy:
+            unfinished.append(each)
+        elif not _is_blank(store, each.group):
+            existing.append(each)
     if existing:
         groups = ", ".join(short(identity.group) for identity in existing)
         raise StorageMismatch(
             f"the destination already has logs ({groups}), and a log is never overwritten; "
-            "use a new location, or set that store aside first"
-            + (". To add a group, name only the backup file of that group" if adding else ""),
+            "use a new location, or set that store aside first, or delete it with "
+            "`mosaik storage delete URL`"
+            + (". To add a group, name only the backup file of that group" if is_adding else ""),
             url=description.url,
         )
+    for each in unfinished:
+        store.shared.delete_log(store.log(each).slot)
 
 
 def _is_blank(store: Store, group: bytes) -> bool:
@@ -157,7 +159,7 @@ def activate_logs(store: Store, headers: Iterable[LogHeader]) -> None:
 
 
 def _quarantined(header: LogHeader) -> LogHeader:
-    hard_state = msgspec.structs.replace(header.hard_state, quarantine=True)
+    hard_state = msgspec.structs.replace(header.hard_state, quarantine=True, cluster_id=b"")
     return msgspec.structs.replace(header, hard_state=hard_state)
 
 
@@ -185,7 +187,7 @@ def require_equal(
 ) -> None:
     """Compare a log in two stores: its identity, its hard state, and the bytes of every entry.
 
-    Only the quarantine flag may differ, as it does until a copy is activated.
+    Only the quarantine flag and the cluster id may differ, as they do until a copy is activated.
     """
     logs = source.log(identity), destination.log(identity)
     if identity not in destination.logs():
@@ -275,7 +277,7 @@ def copy_store(
             target_url = new.describe().url
             if new.key == old.key:
                 raise ConfigError(f"{target_url} is the source itself; choose another target")
-            require_new_target(new)
+            prepare_target(new, [header.identity for header in headers])
             for identity, ref in refs:
                 _copy_snapshot(files, new_files, identity, ref)
             with warn_if_incomplete(target_url), progress("copying", total) as advance:
@@ -312,17 +314,15 @@ def _copy_snapshot(
     except StorageFull:  # A copy is the way off a full disk.
         warn(
             f"both stores use the snapshots in {target.url}, and `mosaik log reset` on either may "
-            "delete them; remove the store that you do not keep by hand"
+            "delete them; remove the store that you do not keep with `mosaik storage delete`"
         )
 
 
 @contextmanager
-def warn_if_incomplete(url: str, remedy: str = "Remove it") -> Generator[None]:
+def warn_if_incomplete(url: str) -> Generator[None]:
     """Warn that a store is incomplete if the block that fills it fails or is interrupted."""
     try:
         yield
     except BaseException:  # including Ctrl-C
-        warn(
-            f"the store at {url} is incomplete: do not start a node on it. {remedy} before you retry"
-        )
+        warn(f"the store at {url} is incomplete: do not start a node on it. Repeat the command")
         raise

@@ -6,7 +6,7 @@ import msgspec
 
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
-from mosaik.storage.data_dir.manifest import Manifest
+from mosaik.storage.data_dir.manifest import Manifest, same_location
 from mosaik.storage.registry import normal_url
 from mosaik.storage.server_url import SERVERS
 from mosaik.storage.url import StorageURL
@@ -38,6 +38,22 @@ def node_store_url(
             )
     query = {**parsed.query, "store": name} if name else parsed.query
     return msgspec.structs.replace(parsed, query=query).text(password=True)
+
+
+def is_store_of_node(url: str, data_dir: Path, configured: str | None) -> bool:
+    """Return whether a URL needs the data directory, lies in it, or is configured or recorded there."""
+    parsed = normal_url(url)
+    if parsed.scheme.rpartition("+")[2] in SERVERS.values():
+        if not parsed.query.get("store") or parsed.query["store"] == _default_name(data_dir):
+            return True
+    elif not parsed.host:
+        path = parsed.file_path()
+        if path is None or path.resolve().is_relative_to(data_dir.resolve()):
+            return True
+    known = [entry.url for entry in Manifest(data_dir.absolute()).entries()]
+    if configured:
+        known.append(normal_url(configured).text())
+    return any(same_location(parsed.text(), each) for each in known)
 
 
 def _recorded_name(backend: str, url: StorageURL, data_dir: Path) -> str:

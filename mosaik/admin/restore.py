@@ -41,7 +41,7 @@ from mosaik.admin.copy import (
     activate_logs,
     begin_log,
     complete_log,
-    require_new_target,
+    prepare_target,
     warn_if_fenced,
     warn_if_incomplete,
 )
@@ -324,7 +324,6 @@ def restore_store(
         store = open_storage(url, peer=peer, data_dir=data_dir)
     with closing(store):
         redacted = store.describe().url
-        require_new_target(store, [header.identity for header in contents.logs])
         others = [each.group for each in store.logs() if each.group not in paths]
         if others and data_dir is None and store.shared.is_remote:
             # A write without the watermark voids its marks, and so would hide a rollback of those logs.
@@ -332,9 +331,7 @@ def restore_store(
                 f"{redacted} holds other groups; pass the node's --data-dir to add to it, or restore "
                 "all backups into a new store with one command"
             )
-        remedy = "Remove it"
-        if others:
-            remedy = f"Run `mosaik log reset --group ID` for {', '.join(map(short, groups))}"
+        prepare_target(store, [header.identity for header in contents.logs], is_adding=True)
         missing = _record_missing(contents.header.groups, [*groups, *others], files.data_dir)
         for header in with_snapshot:
             # The node's previous store may still exist. Resetting it must not delete the new snapshot.
@@ -344,7 +341,7 @@ def restore_store(
             _retire_keys(header, files.data_dir)
         whole = [header for header in contents.logs if header.identity.group not in plans]
         total = sum(header.count for header in whole) + sum(each.header.count for each in rewinds)
-        with warn_if_incomplete(redacted, remedy), progress("restoring", total) as advance:
+        with warn_if_incomplete(redacted), progress("restoring", total) as advance:
             # Quarantine all logs first: a node that finds no log for a group creates an empty one.
             for header in contents.logs:
                 begin_log(store, as_new_replica(header, peer))
@@ -365,7 +362,7 @@ def restore_store(
 
     # Reopen the store, to verify what a node will actually find.
     with (
-        warn_if_incomplete(redacted, remedy),
+        warn_if_incomplete(redacted),
         closing(open_storage(url, peer=peer, data_dir=data_dir)) as store,
     ):
         with progress("verifying", sum(header.count for header in logs)) as advance:

@@ -15,6 +15,8 @@ from mosaik.primitives.encryption import read_keys, using_keys
 
 GROUP_ACCESS_HELP: Final = "Accept key files that their Unix group can access."
 GROUP_HELP: Final = "The name of a configured group, or a group's hex id or a prefix of it."
+_CONFIG_HELP: Final = f"The node's configuration file.  [default: ./{DEFAULT_FILE}]"
+_CONFIG_KEY: Final = "mosaik.config_file"
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
@@ -30,9 +32,19 @@ def parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> 
     return float(match[1]) * _UNITS[match[2]]
 
 
+def _remember_config(context: click.Context, _option: click.Parameter, path: str | None) -> None:
+    context.meta[_CONFIG_KEY] = path
+
+
+def _config_file() -> str | None:
+    """Return the value of `offline_config_option`."""
+    context = click.get_current_context(silent=True)
+    return context.meta.get(_CONFIG_KEY) if context is not None else None
+
+
 def group_id_of(group: str, config_file: str | None = None) -> str:
     """Return the hex id of the configured group with this name, or else the text itself."""
-    if group in (config := load_config(config_file, {})).group_names:
+    if group in (config := load_config(config_file or _config_file(), {})).group_names:
         return load_group(config.for_group(group))[0].group_id.hex()
     return group
 
@@ -42,13 +54,13 @@ def _group_id(_context: click.Context, _option: click.Parameter, group: str | No
 
 
 def _flag_or_configured(_context: click.Context, _option: click.Parameter, flag: bool) -> bool:
-    return flag or load_config(None, {}).network.allow_group_access
+    return flag or load_config(_config_file(), {}).network.allow_group_access
 
 
 def _url_or_configured(
     _context: click.Context, _option: click.Parameter, url: str | None
 ) -> str | None:
-    return url or load_config(None, {}).snapshots.url
+    return url or load_config(_config_file(), {}).snapshots.url
 
 
 def _urls_or_configured(
@@ -71,7 +83,7 @@ def encryption_option(command: Callable[..., None]) -> Callable[..., None]:
     )
     @wraps(command)
     def run(key_files: tuple[str, ...], **options: Any) -> None:
-        config = load_config(options.get("config_file"), {})
+        config = load_config(options.get("config_file") or _config_file(), {})
         group_access = options.get("allow_group_access") or config.network.allow_group_access
         with using_keys(read_keys(key_files or config.storage.key_files(), group_access)):
             command(**options)
@@ -79,16 +91,41 @@ def encryption_option(command: Callable[..., None]) -> Callable[..., None]:
     return run
 
 
-config_option: Final = click.option(
+def data_dir_option(command: Callable[..., None]) -> Callable[..., None]:
+    """Give an offline command ``--config``, and the data directory that is given or configured."""
+
+    @offline_config_option
+    @click.option(
+        "--data-dir",
+        type=click.Path(file_okay=False, path_type=Path),
+        help="The node's data directory. Use it with a bare backend name or a database server's URL.  "
+        "[default: as configured]",
+    )
+    @wraps(command)
+    def run(data_dir: Path | None, **options: Any) -> None:
+        from mosaik.admin.node_store import is_store_of_node  # Slow to import.
+
+        config = load_config(_config_file(), {})
+        if data_dir is None and config.network.data_dir is not None:
+            configured = Path(config.network.data_dir)
+            urls = [options[name] for name in ("url", "source", "target") if options.get(name)]
+            # Work on another node's store must not change this node's manifest and watermarks.
+            if any(is_store_of_node(url, configured, config.storage.url) for url in urls):
+                data_dir = configured
+        command(data_dir=data_dir, **options)
+
+    return run
+
+
+config_option: Final = click.option("--config", "config_file", type=click.Path(), help=_CONFIG_HELP)
+#: For commands that take only the defaults of their other options from the file.
+offline_config_option: Final = click.option(
     "--config",
-    "config_file",
     type=click.Path(),
-    help=f"The node's configuration file.  [default: ./{DEFAULT_FILE}]",
-)
-data_dir_option: Final = click.option(
-    "--data-dir",
-    type=click.Path(file_okay=False, path_type=Path),
-    help="The node's data directory. Use it with a bare backend name or a database server's URL.",
+    is_eager=True,
+    expose_value=False,
+    callback=_remember_config,
+    help=_CONFIG_HELP,
 )
 #: Without the flag, the environment or the configuration file decides.
 group_access_option: Final = click.option(

@@ -18,6 +18,7 @@ from mosaik.cli.options import (
     encryption_option,
     group_option,
     json_option,
+    offline_config_option,
     snapshot_search_option,
     snapshots_option,
     yes_option,
@@ -74,6 +75,7 @@ def recover() -> None:
     help="The database server was restored to an earlier state, so the nodes refuse their stores.",
 )
 @snapshot_search_option
+@offline_config_option
 @encryption_option
 @json_option
 def plan(
@@ -118,6 +120,7 @@ def plan(
 @click.argument("url")
 @snapshots_option
 @yes_option
+@offline_config_option
 @encryption_option
 @json_option
 def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool) -> None:
@@ -150,6 +153,7 @@ def apply(file: Path, url: str, snapshots: str | None, yes: bool, as_json: bool)
 @recover.command()
 @click.argument("urls", nargs=-1, required=True)
 @snapshot_search_option
+@offline_config_option
 @encryption_option
 @json_option
 def repair(urls: tuple[str, ...], snapshots: tuple[str, ...], as_json: bool) -> None:

@@ -116,6 +116,11 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     fenced: int = 0
     log_format: int = 0
 
+    @property
+    def is_unfinished_copy(self) -> bool:
+        """True until a copy or a restore has verified the log, and given it its cluster id."""
+        return self.quarantine and not self.cluster_id
+
 
 class WriteBatch(msgspec.Struct, Generic[C], frozen=True):
     """One atomic, synced change to a log. The fields take effect in the order listed.

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
@@ -38,6 +38,7 @@ from mosaik.errors import (
 from mosaik.storage.contract import Capability
 from mosaik.storage.engine import Engine, Layout, Location, Probe
 from mosaik.storage.extras import driver_remedy
+from mosaik.storage.store.deletion import Deletion, deleting_files, deletion_of_logs
 from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import close_engine, register_engine, store_file_matcher
 from mosaik.storage.store.open import (
@@ -123,6 +124,21 @@ class Plugin(ABC, Generic[O]):
         raise StorageUnavailable(
             f"the backend {self.scheme!r} cannot report which node owns a store, so "
             "only that node can open it",
+            url=str(url),
+        )
+
+    def deleting(
+        self, url: StorageURL, options: O, *, data_dir: Path | None
+    ) -> AbstractContextManager[Deletion]:
+        """Lock a closed store for a ``with`` block, which may delete it.
+
+        Raises:
+            StorageUnavailable: There is no store.
+            StorageLocked: The store is open.
+        """
+        del options, data_dir
+        raise StorageUnavailable(
+            f"the backend {self.scheme!r} cannot delete a store; use its database's own tools",
             url=str(url),
         )
 
@@ -251,6 +267,22 @@ class EnginePlugin(Plugin[O]):
             engine = register_engine(self._connect(location, options, display_url))
             stack.callback(close_engine, engine)
             return read_owner(engine, display_url)
+
+    @contextmanager
+    def deleting(
+        self, url: StorageURL, options: O, *, data_dir: Path | None
+    ) -> Generator[Deletion]:
+        if (files := self._files(url, data_dir)) is not None:
+            with deleting_files(files) as deletion:
+                yield deletion
+            return
+        with translate_open_errors(url.text()):
+            engine = self._connect_existing(url, options)
+        with closing(engine):
+            yield deletion_of_logs(engine, url.text(), self.watermark_path(url, data_dir))
+
+    def _connect_existing(self, url: StorageURL, options: O) -> Engine:
+        return self._connect(Location(url=url), options, url.text())
 
     def watermark_path(self, url: StorageURL, data_dir: Path | None) -> Path | None:
         """Return the local path of a remote store's watermark, or None to keep no watermark.

@@ -8,6 +8,7 @@ must not silently move a log to another backend.
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from functools import cache
 from importlib.metadata import EntryPoint, MetadataPathFinder, entry_points
 from importlib.util import find_spec
@@ -32,6 +33,7 @@ from mosaik.storage.extras import driver_remedy
 from mosaik.storage.plugin import API_VERSION, ENTRY_POINTS, Plugin
 from mosaik.storage.protocol import AsyncStorage, Storage
 from mosaik.storage.server_url import SERVERS, normalize
+from mosaik.storage.store.deletion import Deletion
 from mosaik.storage.store.pool import Store
 from mosaik.storage.url import StorageURL, read_options
 
@@ -150,6 +152,12 @@ def open_existing(
     owner = plugin.owner(url, options, data_dir=_absolute(data_dir))
     with using_keys(keys_in_use().keys, as_found=True):
         return open_storage(where, peer=owner, data_dir=data_dir)
+
+
+def deleting_storage(where: str, *, data_dir: Path | None) -> AbstractContextManager[Deletion]:
+    """Lock a store for its deletion; see `Plugin.deleting`. Blocks."""
+    plugin, url, options = _resolve_backend(where)
+    return plugin.deleting(url, options, data_dir=_absolute(data_dir))
 
 
 def list_backends() -> list[Backend]:

@@ -17,9 +17,9 @@ from mosaik.admin.copy import (
     activate_logs,
     begin_log,
     copy_log,
+    prepare_target,
     read_entries,
     require_equal,
-    require_new_target,
 )
 from mosaik.admin.restore import restore_log
 from mosaik.admin.snapshots import SnapshotFiles
@@ -120,7 +120,7 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
     for attempt in ("there", "reopened"):
         destination = open_storage(durable_backend, peer=PEER, data_dir=tmp_path)
         if attempt == "there":
-            require_new_target(destination)
+            prepare_target(destination, [IDENTITY])
             done: list[int] = []
             header = copy_log(source, destination, IDENTITY, done.append)
             assert sum(done) == 998
@@ -135,7 +135,7 @@ def test_copy_keeps_replica_id_and_is_quarantined_until_activated(
         assert copy.snapshot == log.snapshot
         assert copy.term_starts == ((3, 2),)
         with pytest.raises(StorageMismatch, match="already has logs"):
-            require_new_target(destination)
+            prepare_target(destination, [IDENTITY])
         destination.close()
 
 
@@ -394,7 +394,8 @@ async def test_restore_as_new_cluster_makes_the_replica_the_only_voter(
 ) -> None:
     log = bootstrapped(source)
     header = await make_backup(source, tmp_path / "backup")
-    restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)
+    header = restore_log(destination, tmp_path / "backup", header, PEER, NO_FILES, new_cluster=True)
+    activate_logs(destination, [header])
     restored = destination.log(IDENTITY)
     hard_state = restored.hard_state
     assert hard_state.cluster_id not in (b"", CLUSTER_ID)

@@ -58,19 +58,20 @@ def reset(
 def _consequences(plan: ResetPlan) -> Iterator[str]:
     yield "This will discard:"
     for log in plan.logs:
-        yield f"  group {log.group[:10]}: {_describe(log)}"
+        yield f"  group {log.group[:10]}: {describe_log(log)}"
     for entry in plan.missing:
         yield f"  group {entry.group[:10]}: the record of the log that was in {entry.url}"
     yield "Entries that no other member holds will be lost permanently."
 
 
-def _describe(log: StoredLogReport) -> str:
+def describe_log(log: StoredLogReport, *, with_snapshot: bool = True) -> str:
+    """Say what is lost with a log."""
     if not log.peer:
         return f"an unreadable log ({log.corruption})"
     pruned = log.last_pruned.index if log.last_pruned else 0
     last = log.last.index if log.last else 0
     entries = f"{log.entries:,} entries ({pruned + 1} to {last})" if log.entries else "no entries"
-    if log.snapshot is not None:
+    if with_snapshot and log.snapshot is not None:
         entries += f", its snapshot up to entry {log.snapshot.last_included.index}"
     return f"{entries}, and its vote in term {log.term}"
 

@@ -67,7 +67,8 @@ def copy(
     Snapshots stay where they are, unless you pass --to-snapshots or TARGET is in another data directory.
     With an encryption key, the copy is encrypted whether or not SOURCE is.
 
-    The copy is the same replica as the source. Run only one of the two, and remove the other.
+    The copy is the same replica as the source. Run only one of the two, and remove the other with
+    `mosaik storage delete`. If the command is interrupted, repeat it.
     """
     result = copy_store(
         source,
@@ -95,7 +96,10 @@ def copy(
     )
     if result.snapshots:
         click.echo(f"The copy needs the snapshots in {result.snapshots}.")
-    click.echo("Both stores are the same replica. Run only one of them, and remove the other.")
+    click.echo(
+        "Both stores are the same replica. Run only one of them, and remove the other "
+        "with `mosaik storage delete`."
+    )
 
 
 @click.command()

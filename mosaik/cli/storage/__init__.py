@@ -1,4 +1,4 @@
-"""``mosaik storage``: list and test storage backends."""
+"""``mosaik storage``: list and test storage backends, and delete a store."""
 
 from typing import Final
 
@@ -11,9 +11,10 @@ _COMMANDS: Final = {
     "check": LazyCommand(
         "mosaik.cli.storage.check:check", "Run the conformance tests on a backend."
     ),
+    "delete": LazyCommand("mosaik.cli.storage.delete:delete", "Delete a store with all its logs."),
 }
 
 
 @click.group(cls=LazyGroup, lazy=_COMMANDS)
 def storage() -> None:
-    """List and test storage backends."""
+    """List and test backends, and delete a store."""

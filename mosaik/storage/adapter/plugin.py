@@ -34,6 +34,7 @@ from mosaik.storage.adapter.thread import StoreMethodError
 from mosaik.storage.engine import INTERRUPTS, Layout, Probe
 from mosaik.storage.plugin import Plugin, open_wrapped
 from mosaik.storage.protocol import AnyStorage, capabilities_of, path_of, require_storage
+from mosaik.storage.store.deletion import Deletion, deletion_of_logs
 from mosaik.storage.store.file_guard import EnginePlace
 from mosaik.storage.store.fork_safety import store_file_matcher
 from mosaik.storage.store.open import SidecarFiles, StoreLock, open_engine_store, probe_missing_path
@@ -181,6 +182,17 @@ class ClassPlugin(Plugin[Any]):
                 stack.enter_context(closing(StorageEngine(store, display_url))), display_url
             )
 
+    @contextmanager
+    def deleting(
+        self, url: StorageURL, options: msgspec.Struct, *, data_dir: Path | None
+    ) -> Generator[Deletion]:
+        store = self._construct(url, options, data_dir)
+        display_url = self._display_url(url, store)
+        with ExitStack() as stack:
+            with _typed_errors(store, display_url):
+                deletion = _prepare_deletion(stack, store, display_url, data_dir)
+            yield deletion
+
     def _display_url(self, url: StorageURL, store: AnyStorage) -> str:
         path = path_of(store)
         if url.host or url.path or path is None:
@@ -214,6 +226,32 @@ class ClassPlugin(Plugin[Any]):
             ) from error
         require_storage(store)
         return store
+
+
+def _prepare_deletion(
+    stack: ExitStack, store: AnyStorage, url: str, data_dir: Path | None
+) -> Deletion:
+    """Lock a store. Only its class knows its files, so it will be emptied through its methods."""
+    if _has_native_layout(store):
+        return stack.enter_context(
+            store.plugin.deleting(store.url, store.options, data_dir=data_dir)
+        )
+    if (sidecars := _sidecars_of(store)) is not None:
+        if not sidecars.exists:
+            raise StorageUnavailable("there is no store", url=url)
+        stack.callback(StoreLock(sidecars.lock).release)
+        engine = stack.enter_context(closing(StorageEngine(store, url)))
+        return deletion_of_logs(engine, url, sidecars.watermark)
+    engine = stack.enter_context(closing(RemoteStorageEngine(store, url)))
+    if data_dir is not None:
+        sidecars = SidecarFiles.of(data_dir / f"storage-{engine.name}", Layout.FILE)
+    if sidecars is None or not sidecars.exists:
+        raise ConfigError(
+            f"only the lock in its node's data directory shows whether {url} is open; pass that "
+            "with --data-dir"
+        )
+    stack.callback(StoreLock(sidecars.lock).release)
+    return deletion_of_logs(engine, url, sidecars.watermark)
 
 
 def _import_class(name: str) -> type:

@@ -130,6 +130,11 @@ class StoreCheck:
 
     def require_expected(self, log: GroupLog[Any]) -> None:
         """Refuse a log that is another replica's, or an older copy of the expected one."""
+        if log.hard_state.is_unfinished_copy and log.last_id.index:
+            found = f"{self._url} is incomplete: `mosaik log copy` or `restore` was interrupted"
+            raise UnexpectedStore(
+                f"{found}. Repeat that command, or configure the previous store again", found=found
+            )
         expected = self._manifest.get(self._identity)
         if expected is None or expected.reset:
             return

@@ -156,6 +156,14 @@ class StoreFiles:
         found = [each for pattern in self._patterns for each in self.path.glob(pattern)]
         return [each for each in found if each not in self.sidecars]
 
+    def contents(self) -> list[Path]:
+        """Return the engine's files and its saved copies. Other names may be those of other stores."""
+        if self._layout is Layout.DIRECTORY:
+            return sorted(each for each in self._engine_files() if each.suffix != ".rescued")
+        name = escape(self.path.name)
+        endings = ("", "-wal", "-shm", "-journal", "-wal.copying", "-wal.damaged*")
+        return [each for ending in endings for each in self.path.parent.glob(name + ending)]
+
     def prepare(self) -> None:
         """Create the directory. Refuse a foreign database, which opening would modify or even delete."""
         sidecars = self.sidecars

@@ -121,6 +121,14 @@ def _adopt_newest_watermark(engine: Engine, remote: HasEpoch, url: str, path: Pa
     sync_directory(path.parent)
 
 
+def set_watermark_aside(path: Path) -> None:
+    """Free the place of a deleted store's watermark. It still guards copies of that store's database."""
+    if (header := _header_of(path)) is not None:
+        _archive_watermark(path, header)
+    else:
+        path.unlink(missing_ok=True)
+
+
 def _archive_watermark(path: Path, header: Header) -> None:
     """Rename another store's watermark after that store's id. The URL may lead to that store again."""
     scheme = path.name.partition("-")[0]
@@ -151,7 +159,8 @@ def _refuse_rollback(
 
 def _remedy_for_empty_store(path: Path) -> str:
     return (
-        ", or put a backup there with `mosaik log restore`, without --data-dir. Or, if "
+        ", or put a backup there with `mosaik log restore`, without --data-dir and without the node's "
+        "configuration. Or, if "
         f"the group still works without this node, remove {path} and run `mosaik log "
         f"reset --data-dir {path.parent}`: the node then starts empty, as a new replica"
     )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import sys
 from collections.abc import Callable, Generator, Iterator
@@ -188,7 +187,7 @@ def test_full_disk_leaves_copy_quarantined(tmp_path: Path, capsys: Capsys) -> No
 
 
 @pytest.mark.slow
-def test_interrupted_copy_can_be_removed_and_retried(
+def test_interrupted_copy_can_be_repeated(
     tmp_path: Path, capsys: Capsys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = make_store("sqlite", tmp_path, 6000), url_of("lmdb", tmp_path)
@@ -200,12 +199,10 @@ def test_interrupted_copy_can_be_removed_and_retried(
     with monkeypatch.context() as patch:
         patch.setattr("mosaik.cli.log.transfer.progress_bar", interrupting)
         assert main(["log", "copy", source, target]) == 130
-    assert "Remove it before you retry" in capsys.readouterr().err
+    assert "Repeat the command" in capsys.readouterr().err
     (log,) = run_json(capsys, "log", "inspect", target, status=1)["logs"]
     assert log["quarantined"]
     assert 0 < log["entries"] < 6000
-    assert "set that store aside first" in refused(capsys, source, target)
-    shutil.rmtree(tmp_path / "lmdb")
     assert main(["log", "copy", source, target]) == 0
     assert content(source) == content(target)
 

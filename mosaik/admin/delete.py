@@ -1,0 +1,44 @@
+"""Delete a stopped node's store. Its snapshots and the data directory's manifest stay."""
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from mosaik.admin.inspect import StoreReport, inspect_store
+from mosaik.admin.node_store import node_store_url
+from mosaik.errors import StorageLocked, StorageMismatch, StorageUnavailable
+from mosaik.storage.data_dir.manifest import Manifest, same_location
+from mosaik.storage.offline import require_file_owner
+from mosaik.storage.registry import deleting_storage
+
+
+class DeletePlan(NamedTuple):
+    """What goes with a store. ``is_current`` is True if the node last ran on it."""
+
+    url: str
+    report: StoreReport
+    files: Sequence[Path]
+    is_current: bool
+
+
+def delete_store(
+    url: str, confirm: Callable[[DeletePlan], None], *, data_dir: Path | None = None
+) -> DeletePlan:
+    """Delete a store, even an unreadable one, unless ``confirm`` raises. It is locked meanwhile."""
+    url = node_store_url(url, data_dir, discards=True)
+    require_file_owner(url, data_dir=data_dir)
+    try:
+        report = inspect_store(url, data_dir=data_dir)
+    except StorageLocked:
+        raise
+    except (StorageMismatch, StorageUnavailable) as error:
+        report = StoreReport(url="", corruption=str(error))
+    entries = Manifest(data_dir.absolute()).entries() if data_dir is not None else []
+    with deleting_storage(url, data_dir=data_dir) as deletion:
+        is_current = any(
+            same_location(each.url, deletion.url) for each in entries if not each.reset
+        )
+        plan = DeletePlan(deletion.url, report, deletion.files, is_current)
+        confirm(plan)
+        deletion.run()
+    return plan
