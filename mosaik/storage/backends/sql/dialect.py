@@ -55,6 +55,11 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
 class Dialect(Protocol):
     """The operations that differ between database servers."""
 
+    @property
+    def is_pooled(self) -> bool:
+        """True if `check_session` must precede every write."""
+        ...
+
     def connect(self, url: StorageURL, options: Any, store: str) -> Engine:
         """Return an SQLAlchemy engine that has not connected yet."""
         ...
@@ -90,11 +95,12 @@ class Dialect(Protocol):
         """Return an INSERT statement that replaces a row with the same primary key."""
         ...
 
-    def conditional_upsert(self, count: int) -> str | None:
-        """Return SQL that checks the epoch and stores ``count`` segments, or None if it takes a transaction.
+    def conditional_insert(self, count: int, has_witness: bool) -> str | None:
+        """Return SQL that locks the store's row and inserts ``count`` segments, or None if there is none.
 
-        The parameters are the next ``written``; the store's ``number``, ``epoch`` and ``written``; and each
-        segment's ``log``, ``first`` and ``entries``. If the store's row differs, no row is affected.
+        The parameters are the store's ``number``, ``epoch`` and ``written``; the witness's ``log`` and
+        ``first``, if any; and each segment's ``log``, ``first`` and ``entries``. If the store's row differs
+        or the witness is missing, no row is affected. A segment that exists fails the statement.
         """
         ...
 

@@ -108,6 +108,8 @@ class MariaDBOptions(ServerOptions, frozen=True, kw_only=True):
 class MariaDBDialect:
     """The `Dialect` of MariaDB and MySQL."""
 
+    is_pooled = False
+
     def connect(self, url: StorageURL, options: MariaDBOptions, store: str) -> Engine:
         del store
         if "," in url.host:
@@ -180,8 +182,11 @@ class MariaDBDialect:
         rest = {c.name: new.inserted[c.name] for c in table.columns if c.name not in keys}
         return new.on_duplicate_key_update(rest)
 
-    def conditional_upsert(self, count: int) -> None:
-        del count  # A WITH clause cannot update a row here.
+    def conditional_insert(self, count: int, has_witness: bool) -> None:
+        del (
+            count,
+            has_witness,
+        )  # InnoDB updates a row in place, so counting every write stays cheap.
 
     def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
         from sqlalchemy import bindparam, text

@@ -59,17 +59,15 @@ _SHARED_SESSIONS: Final = (
     "its own for its lock and its settings; use session pooling (in PgBouncer: pool_mode = session for "
     "this database or user), or connect to PostgreSQL directly"
 )
-#: The epoch check must be an UPDATE. That waits for a concurrent open and then tests the row that it left,
+#: The epoch check must lock the row. That waits for a concurrent open and then tests the row that it left,
 #: whereas a plain SELECT would still see the old epoch.
-_CONDITIONAL_UPSERT: Final = """
+_CONDITIONAL_INSERT: Final = """
     WITH epoch_check AS (
-        UPDATE mosaik_stores SET written = %b
-        WHERE number = %b AND epoch = %b AND written = %b
-        RETURNING number
+        SELECT FROM mosaik_stores WHERE number = %b AND epoch = %b AND written = %b {} FOR UPDATE
     )
     INSERT INTO mosaik_rows (log, first, entries)
-    SELECT segments.* FROM (VALUES {}) AS segments WHERE EXISTS (SELECT FROM epoch_check)
-    ON CONFLICT (log, first) DO UPDATE SET entries = excluded.entries"""
+    SELECT segments.* FROM (VALUES {}) AS segments WHERE EXISTS (SELECT FROM epoch_check)"""
+_HAS_WITNESS: Final = "AND EXISTS (SELECT FROM mosaik_rows WHERE log = %b AND first = %b::bigint)"
 
 
 class PostgresOptions(ServerOptions, frozen=True, kw_only=True):
@@ -130,6 +128,10 @@ class PostgresDialect:
         self._pooled_backend: int | None = None
         self._session_timeout = 0
 
+    @property
+    def is_pooled(self) -> bool:
+        return self._pooled_backend is not None
+
     def connect(self, url: StorageURL, options: PostgresOptions, store: str) -> Engine:
         self._session_timeout = options.session_timeout
         milliseconds = round(options.timeout * 1000)
@@ -144,6 +146,10 @@ class PostgresDialect:
             "tcp_keepalives_count": 3,
             "tcp_user_timeout": milliseconds,  # applies while a response is in flight
             "client_min_messages": "error",
+            # A plan that was prepared while the table was small would go on scanning it for the
+            # witness. The penalty for a scan that cannot be avoided must not start the compiler.
+            "enable_seqscan": "off",
+            "jit": "off",
         }
         if options.schema:
             settings["search_path"] = '"' + options.schema.replace('"', '""') + '"'
@@ -237,10 +243,9 @@ class PostgresDialect:
         rest = {c.name: new.excluded[c.name] for c in table.columns if c.name not in keys}
         return new.on_conflict_do_update(index_elements=keys, set_=rest)
 
-    def conditional_upsert(self, count: int) -> str | None:
-        if self._pooled_backend is not None:
-            return None  # Only a transaction is sure to stay in the session that was checked.
-        return _CONDITIONAL_UPSERT.format(", ".join(["(%b, %b::bigint, %b)"] * count))
+    def conditional_insert(self, count: int, has_witness: bool) -> str | None:
+        segments = ", ".join(["(%b, %b::bigint, %b)"] * count)
+        return _CONDITIONAL_INSERT.format(_HAS_WITNESS if has_witness else "", segments)
 
     def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
         del connection

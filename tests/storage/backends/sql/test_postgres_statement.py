@@ -38,7 +38,7 @@ class Unlocked(PostgresDialect):
 
 
 class TransactionsOnly(PostgresDialect):
-    def conditional_upsert(self, count: int) -> None:
+    def conditional_insert(self, count: int, has_witness: bool) -> None:
         return None
 
 
@@ -59,6 +59,7 @@ def server(origin: str) -> Iterator[ServerUnderTest]:
 @pytest.fixture
 def engine(server: ServerUnderTest) -> Iterator[ServerEngine]:
     with closing(open_engine(server, Unlocked())) as opened:
+        opened.commit([])  # The first write of an epoch is always a transaction.
         yield opened
 
 
@@ -119,7 +120,7 @@ def test_statement_and_transaction_store_the_same(
             reference.commit(changes)
             for log in (LOG, OTHER_LOG):
                 assert stored(engine, log) == stored(reference, log)
-    assert len(server.execute("SELECT DISTINCT epoch, written FROM mosaik_stores")) == 1
+        assert engine.last_write_epoch == reference.last_write_epoch
 
 
 @pytest.mark.parametrize(
@@ -129,7 +130,11 @@ def test_append_after_the_store_changed_writes_nothing(
     server: ServerUnderTest, engine: ServerEngine, update: str
 ) -> None:
     with closing(open_engine(server, Unlocked(), "b")) as sibling:
-        sibling.commit(APPEND)  # Its row would pass the epoch check.
+        sibling.commit(APPEND)
+    # Its row would pass the epoch check.
+    server.execute(
+        "UPDATE mosaik_stores SET written = (SELECT written FROM mosaik_stores WHERE name = 'a')"
+    )
     engine.commit(APPEND)
     server.execute(f"UPDATE mosaik_stores SET {update} WHERE name = 'a'")
     with pytest.raises(StorageLocked):
@@ -190,3 +195,52 @@ def test_append_that_fails_at_its_commit_has_an_unknown_outcome(
     on_insert(server, action, at_commit=True)
     with pytest.raises(StorageLost):
         engine.commit(APPEND)
+
+
+def test_appends_leave_no_old_versions_of_the_store_row(
+    server: ServerUnderTest, engine: ServerEngine
+) -> None:
+    """During another session's transaction they would pile up, and slow every commit."""
+    version = "SELECT xmin::text FROM mosaik_stores"
+    before = server.execute(version)
+    for first, meta in enumerate([None, b"record", None], 1):
+        engine.commit([Change(log=LOG, segments=[(first, b"entries")], meta=meta)])
+    assert engine.meta(LOG) == b"record"
+    assert server.execute(version) == before
+
+
+@pytest.mark.parametrize("first", [1, 2], ids=["replaced", "added"])
+def test_rollback_of_the_last_append_fails_every_call(
+    server: ServerUnderTest, engine: ServerEngine, first: int
+) -> None:
+    engine.commit(APPEND)
+    for table in ("rows", "stores"):
+        server.execute(f"CREATE TABLE old_{table} AS TABLE mosaik_{table}")
+    engine.commit([Change(log=LOG, segments=[(first, b"lost")])])
+    for table in ("rows", "stores"):
+        server.execute(f"DELETE FROM mosaik_{table}; INSERT INTO mosaik_{table} TABLE old_{table}")
+    append, vote = Change(log=LOG, segments=[(3, b"next")]), Change(log=LOG, meta=b"vote")
+    for changes in ([append], [vote], [append, vote]):
+        with pytest.raises(StorageLocked):
+            engine.commit(changes)
+    assert not server.execute("SELECT log FROM mosaik_meta")
+    for call in (engine.check, engine.logs):
+        with pytest.raises(StorageLocked):
+            call()
+
+
+def test_first_append_of_an_epoch_is_recorded(server: ServerUnderTest) -> None:
+    with closing(open_engine(server, Unlocked())) as first:
+        first.commit(APPEND)
+    with closing(open_engine(server, Unlocked())) as second:
+        assert second.last_write_epoch == first.epoch
+
+
+def test_new_store_skips_numbers_that_moved_without_their_sequence(
+    server: ServerUnderTest, engine: ServerEngine
+) -> None:
+    engine.commit(APPEND)
+    open_engine(server, Unlocked(), "b").close()
+    server.execute("ALTER SEQUENCE mosaik_stores_number_seq RESTART")
+    with closing(open_engine(server, Unlocked(), "c")) as new:
+        assert not stored(new)

@@ -242,7 +242,7 @@ def test_full_disk_is_retryable_unless_the_session_is_lost(
         raise DBAPIError("INSERT", None, DiskFull(1021, "Disk full"), connection_invalidated=gone)
 
     with monkeypatch.context() as patch:
-        patch.setattr(PostgresDialect, "conditional_upsert", MariaDBDialect.conditional_upsert)
+        patch.setattr(PostgresDialect, "conditional_insert", MariaDBDialect.conditional_insert)
         patch.setattr(ServerEngine, "_apply", full)
         with pytest.raises(StoragePoisoned if gone else StorageFull):
             log.append(entries(1, log.last_id))
