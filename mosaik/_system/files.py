@@ -19,6 +19,8 @@ if sys.platform == "win32":
 
 #: True if a file from `open_file` stays at its path until it is closed.
 OPEN_FILES_ARE_PINNED: Final[bool] = os.name == "nt"
+#: The name of SQLite's file layer that takes no locks.
+SQLITE_VFS_WITHOUT_LOCKS: Final = "win32-none" if os.name == "nt" else "unix-none"
 
 
 def open_file(path: str | Path, flags: int, mode: int = 0o600, *, movable: bool = False) -> int:

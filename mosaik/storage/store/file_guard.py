@@ -16,6 +16,9 @@ In every case the store is poisoned, so it is used again only after the usual ch
 deletes nothing. It completes the copy before it moves a file, and moves none without the store's lock. While
 a transient error prevents the copy, the engine stays open, and the store refuses writes as if it were full.
 
+A file that was missing from the start may be missing after every open. Such a store is rescued once,
+and is not reopened.
+
 Only an engine that implements `ListsFiles` is rescued. Any other may replace its own files at any time, so it
 counts as lost only when it has none left.
 """
@@ -79,6 +82,7 @@ class FileGuard:
         self._sidecars: Final = [watermark.path, *([lock.path] if lock else [])]
         self._directories: list[HeldDirectory] = []
         self._seen: dict[Path, os.stat_result] = {}
+        self._never_seen: set[Path] = set()
         self._had_files = False
         #: The latest change, and a segment from before the previous check. Both are read back.
         self._latest: Change | None = None
@@ -97,7 +101,7 @@ class FileGuard:
         paths = [self._watermark.path.parent]
         if self._lister is not None and self._place is not None and self._place.path.is_file():
             paths.append(self._place.path.parent)  # It differs behind a symbolic link.
-        self._find_lost()
+        self._never_seen = {*self._find_lost()} - {*self._sidecars}
         self._directories = [HeldDirectory(path) for path in dict.fromkeys(paths)]
 
     def on_commit(self, changes: Sequence[Change]) -> None:
@@ -133,6 +137,13 @@ class FileGuard:
     def error(self) -> StorageError:
         """Return the error that reports `lost`. It is `StorageLost` if the store may be reopened."""
         found = f"{self.lost[0]} was deleted, moved or replaced while the store was open"
+        if not self._failure and (absent := self._never_seen.intersection(self.lost)):
+            found = f"{min(absent)} was missing as soon as the store had opened"
+            return UnexpectedStore(
+                f"{found}, so writing the store again does not help. Stop the program that deletes "
+                "the file, or move the log to another backend with `mosaik log copy`",
+                found=found,
+            )
         if not self._failure:
             return StorageLost(found)
         return UnexpectedStore(

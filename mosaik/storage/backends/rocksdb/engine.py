@@ -58,7 +58,9 @@ from mosaik.storage.backends.rocksdb.preflight import (
     ROCKSDB_REMEDY,
     SAVED_COPY_NAME,
     check_records,
+    has_leftovers,
     remove_options_files,
+    require_consecutive_logs,
     require_current_file,
     save_files,
     saved_files,
@@ -513,7 +515,9 @@ def _connect(location: Location, options: RocksdbOptions) -> RocksdbEngine:
     _opener_pids.add(os.getpid())
     saved_files(location.path).restore()
     require_current_file(location.path, location.url.text())
-    if check_records(location.path, location.url.text()):
+    has_break = check_records(location.path, location.url.text())
+    require_consecutive_logs(location.path, location.url.text())
+    if has_break or has_leftovers(location.path):
         save_files(location.path)
     remove_options_files(location.path)
     return RocksdbEngine(location.path, options, location.url.text())

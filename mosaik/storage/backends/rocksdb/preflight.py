@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-Left to itself, RocksDB mishandles five kinds of fault.
+Left to itself, RocksDB mishandles six kinds of fault.
 
 *A corrupt record header.* RocksDB's reader can hang on one while it holds the GIL. `check_records` refuses
 a file with a record of a type that mosaik's stores do not contain.
@@ -19,6 +19,10 @@ deletes it first.
 *A missing CURRENT file.* RocksDB sees no database and creates a new one; the open after that deletes the old
 files. `require_current_file` refuses a store that has been used before.
 
+*Files of a later state.* RocksDB deletes the table files that its MANIFEST does not name, although it may be
+the MANIFEST that is outdated. If `has_leftovers`, the files are saved, and the watermark decides. It would
+miss a gap between two write-ahead logs, so `require_consecutive_logs` refuses that.
+
 *A torn last write.* After a power failure the last batch may contain zeros in place of some pages. RocksDB
 then reports a checksum error and never opens the store again, although the batch was never acknowledged.
 `truncate_torn_batch` saves the files and cuts the batch off. Any other checksum error is real corruption, and
@@ -30,6 +34,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -115,6 +120,35 @@ def check_records(directory: Path, url: str) -> bool:
             interrupted_log = path.name
             interrupted_sequence = wal.sequence_number(content, break_.batch or 0)
     return has_break
+
+
+def has_leftovers(directory: Path) -> bool:
+    """Return whether there are other MANIFESTs or logs than the current one and the log that it names."""
+    logs, oldest = _logs_and_oldest_live(directory)
+    return [*logs] != [oldest] or len([*directory.glob("MANIFEST-*")]) > 1
+
+
+def require_consecutive_logs(directory: Path, url: str) -> None:
+    """Refuse write-ahead logs between which batches are missing."""
+    logs, oldest = _logs_and_oldest_live(directory)
+    live = [path for number, path in logs.items() if number >= oldest and path.stat().st_size]
+    for earlier, later in pairwise(live):
+        if wal.has_gap(earlier.read_bytes(), later.read_bytes()):
+            raise CorruptEntry(
+                0,
+                f"RocksDB's {later.name} does not continue {earlier.name}, as after a copy that began "
+                f"while the node ran. The files are unchanged. Move {directory} aside, and copy the "
+                "original store again or restore a backup",
+                url=url,
+            )
+
+
+def _logs_and_oldest_live(directory: Path) -> tuple[dict[int, Path], int]:
+    files = [*_record_files(directory)]
+    if not files or not files[0].is_file():
+        return {}, 0
+    logs = {int(path.stem): path for path in files[1:] if path.stem.isdecimal()}
+    return logs, wal.oldest_live_log(files[0].read_bytes())
 
 
 def _record_files(directory: Path) -> Iterator[Path]:

@@ -105,6 +105,17 @@ def _update_count(content: bytes, batch: int) -> int:
     return int.from_bytes(content[start : start + 4], "little")
 
 
+def has_gap(earlier: bytes, later: bytes) -> bool:
+    """Return whether batches are missing between two write-ahead logs."""
+    batches = [record.offset for record in _records(earlier, verify=False) if record.starts_batch]
+    # The count of a batch that begins at the very end of a block is in its next record.
+    if not batches or _BLOCK - batches[-1] % _BLOCK < _HEADER.size + 12:
+        return False
+    expected = sequence_number(earlier, batches[-1]) + _update_count(earlier, batches[-1])
+    is_intact = _starts_batch(earlier, batches[-1]) and _starts_batch(later, 0)
+    return is_intact and sequence_number(later, 0) > expected
+
+
 def oldest_live_log(manifest: bytes) -> int:
     """Return the number of the oldest write-ahead log that RocksDB replays, or 0 if none is named.
 

@@ -13,7 +13,8 @@ SQLite syncs its write-ahead log (WAL) on every commit only with ``synchronous=F
 sets that and ``journal_mode=WAL``, and reads both back. After a crash, the WAL's content may be
 only in the page cache. So the engine checkpoints it into the database file, which rewrites and
 syncs it, before anything is served. Frames that the checkpoint would drop are saved first; see
-`mosaik.storage.backends.sqlite.wal`.
+`mosaik.storage.backends.sqlite.wal`. A WAL of another state than the database is refused; see
+`mosaik.storage.backends.sqlite.preflight`.
 
 When the WAL has grown large, the next commit checkpoints it. SQLite's automatic checkpoints are
 disabled, because they hide write and sync errors.
@@ -43,6 +44,7 @@ from mosaik._system.syncs import NEEDS_FULL_SYNC, rewrite_and_sync, sync_directo
 from mosaik.errors import CorruptEntry, StorageError, StorageFull, StorageLocked, StorageUnavailable
 from mosaik.storage.backends.free_space import FreeSpace, segment_bytes
 from mosaik.storage.backends.sql_tables.appends import ROWS_PER_INSERT, appended_rows
+from mosaik.storage.backends.sqlite.preflight import mismatched, require_matching_wal
 from mosaik.storage.backends.sqlite.wal import SavedWal, require_database
 from mosaik.storage.contract import Description
 from mosaik.storage.engine import Change, Layout, Location
@@ -127,6 +129,8 @@ class SqliteEngine:
         require_database(path, url)
         _create_file(path, url)
         rewrite_and_sync(path.with_name(path.name + "-wal"))
+        is_new = not path.stat().st_size
+        self._check_neighbours()
         self._saved_copy.create()
         try:
             with self._translate_errors():
@@ -135,6 +139,7 @@ class SqliteEngine:
                 self._configure()
                 self._lock.take_over(path, *_READER_BYTES, exclusive=True)
                 valid_frames = _count_valid_frames(self._cursor)
+                self._require_wal(is_new)
                 self._saved_copy.keep_if_needed(valid_frames)
                 if self._saved_copy.proves_loss(valid_frames):
                     raise CorruptEntry(0, _WAL_CORRUPT, url=url)
@@ -144,6 +149,41 @@ class SqliteEngine:
         except BaseException:  # close the connection on any failure
             self.close()
             raise
+
+    def _check_neighbours(self) -> None:
+        """Refuse a journal or a WAL with which SQLite would overwrite a database of another state."""
+        path = self._path
+        if not (size := path.stat().st_size):
+            return
+        # A store has a rollback journal only before it has tables.
+        journal = path.with_name(f"{path.name}-journal")
+        if size > _PAGE_SIZE and journal.exists() and journal.stat().st_size:
+            raise mismatched(path, "journal", self._url)
+        self._saved_copy.create()
+        if not self._saved_copy.exists:
+            return
+        try:
+            with self._translate_errors():
+                require_matching_wal(path, path.with_name(f"{path.name}.watermark"), self._url)
+        except BaseException:  # A copy would bring back the WAL that the operator has moved aside.
+            self._saved_copy.restore()
+            self._saved_copy.discard()
+            raise
+        self._saved_copy.restore()
+
+    def _require_wal(self, is_new: bool) -> None:
+        """Refuse a library that confirms the settings without following them."""
+        if self._saved_copy.original.exists():
+            return
+        self.close()
+        if is_new:  # SQLite could not read what that library has written.
+            os.truncate(self._path, 0)
+        raise StorageUnavailable(
+            "the SQLite library of this process confirms journal_mode=WAL, but keeps no write-ahead "
+            "log. A package such as doltlite may have replaced it; use another backend, such as "
+            "lmdb, or run the node in a process without that package",
+            url=self._url,
+        )
 
     def _configure(self) -> None:
         """Apply the settings that durability depends on, and verify them by reading them back."""

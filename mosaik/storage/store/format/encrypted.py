@@ -79,7 +79,7 @@ class EncryptedEngine:
         stored = self._inner.meta(log)
         if stored is None or log == STORE_KEY:
             return stored
-        if (meta := self._decrypt(stored, self._meta_context(log))) is None:
+        if (meta := decrypt_meta(self._keys, self._peer, log, stored)) is None:
             raise CorruptEntry(0, "the record of the log fails authentication", url=self._url)
         return meta
 
@@ -104,7 +104,8 @@ class EncryptedEngine:
         """Yield the changes that store everything again. What fails authentication is left as it is."""
         for log in {*self.logs()} - {STORE_KEY}:
             yield Change(
-                log=log, meta=self._decrypt(self._inner.meta(log) or b"", self._meta_context(log))
+                log=log,
+                meta=decrypt_meta(self._keys, self._peer, log, self._inner.meta(log) or b""),
             )
             for stored in all_segments(partial(self._inner.segments, log)):
                 read = [(first, self._decrypt_segment(log, first, blob)) for first, blob in stored]
@@ -113,7 +114,7 @@ class EncryptedEngine:
     def _encrypt_change(self, change: Change) -> Change:
         log, key, meta, segments = change.log, self._keys[0], change.meta, change.segments
         if meta and log != STORE_KEY:
-            meta = key.encrypt(meta, self._meta_context(log))
+            meta = key.encrypt(meta, _meta_context(self._peer, log))
         if self._holds_single_entries:
             segments = [
                 (index, segment_of_entry(index, entry))
@@ -131,17 +132,26 @@ class EncryptedEngine:
         return first, segment or stored[:HEAD_SIZE].ljust(len(stored), b"\0")
 
     def _decrypt_segment(self, log: bytes, first: int, stored: bytes) -> bytes | None:
-        records = self._decrypt(stored[HEAD_SIZE:], self._segment_context(log, first, stored))
+        records = _decrypt(
+            self._keys, stored[HEAD_SIZE:], self._segment_context(log, first, stored)
+        )
         return stored[:HEAD_SIZE] + records if records is not None else None
-
-    def _decrypt(self, message: bytes, context: bytes) -> bytes | None:
-        for key in self._keys:
-            if (plaintext := key.decrypt(message, context)) is not None:
-                return plaintext
-        return None
-
-    def _meta_context(self, log: bytes) -> bytes:
-        return b"meta" + self._peer + log
 
     def _segment_context(self, log: bytes, first: int, segment: bytes) -> bytes:
         return b"segment" + self._peer + log + first.to_bytes(8) + segment[:HEAD_SIZE]
+
+
+def decrypt_meta(keys: Keys, peer: bytes, log: bytes, stored: bytes) -> bytes | None:
+    """Return a log's meta, or None if it fails authentication with every key."""
+    return _decrypt(keys, stored, _meta_context(peer, log))
+
+
+def _decrypt(keys: Keys, message: bytes, context: bytes) -> bytes | None:
+    for key in keys:
+        if (plaintext := key.decrypt(message, context)) is not None:
+            return plaintext
+    return None
+
+
+def _meta_context(peer: bytes, log: bytes) -> bytes:
+    return b"meta" + peer + log

@@ -1,0 +1,198 @@
+"""The check that a write-ahead log (WAL) continues its database, before SQLite writes it into that.
+
+Theory of operation
+-------------------
+Nothing in SQLite's format ties a WAL to its database. A copy in two passes leaves an old WAL beside a
+complete database, and the first checkpoint overwrites newer pages with older ones. So the store is first
+read without write access, once *alone* and once *merged* with the WAL.
+
+After a crash, the merged store continues the other without a gap. Confirming that reads about as much as the
+WAL holds. The files are refused if the WAL would instead
+
+- turn the database into another store,
+- shorten a log, and thereby fall below the watermark or cut the file, or
+- break the trees of an intact database. That takes a scan, so it is tested only without that confirmation.
+
+A shorter log alone proves nothing: a crash during a checkpoint can leave the record of a truncation beside
+the entries that it removed. The WAL is then applied, but a copy of the database is kept.
+"""
+
+import logging
+import shutil
+import sqlite3
+from collections.abc import Generator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import Final, NamedTuple
+
+from mosaik._system.files import SQLITE_VFS_WITHOUT_LOCKS
+from mosaik._system.syncs import sync_directory
+from mosaik.errors import CorruptEntry
+from mosaik.primitives.encryption import keys_in_use, require_key
+from mosaik.primitives.membership import is_successor
+from mosaik.storage.backends.saved_copy import copy_synced
+from mosaik.storage.store.format.encrypted import decrypt_meta
+from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record, store_record
+from mosaik.storage.store.format.watermark import Mark, Watermark
+
+_logger = logging.getLogger(__name__)
+
+_ALONE: Final = "immutable=1"
+#: Only an exclusive connection reads a WAL without creating a file, and a read-only one cannot lock.
+_MERGED: Final = f"mode=ro&vfs={SQLITE_VFS_WITHOUT_LOCKS}"
+#: The first and the last index of a log's segments, the newest first. Both are stored in the clear.
+_RANGES: Final = """
+    SELECT CAST(first AS INTEGER), coalesce(substr(CAST(entries AS BLOB), 1, 8), x'')
+    FROM mosaik_rows WHERE log = ? ORDER BY first DESC"""
+_METAS: Final = """
+    SELECT log, record FROM mosaik_meta WHERE typeof(log) = 'blob' AND typeof(record) = 'blob'"""
+#: The last one stands for a missing table.
+_UNREADABLE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
+
+
+class _Log(NamedTuple):
+    record: LogRecord
+    end: int
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        return self.record.revision, self.end
+
+
+class _View:
+    """What can be read of a store through one connection."""
+
+    def __init__(self, driver: sqlite3.Connection, url: str) -> None:
+        self._driver = driver
+        self.store = b""
+        self.key_ids: tuple[str, ...] = ()
+        self.pages = 0
+        self.logs: dict[bytes, _Log] = {}
+        with _ignoring_corruption():
+            driver.execute("PRAGMA locking_mode=EXCLUSIVE").fetchall()
+            driver.execute("PRAGMA synchronous=OFF")
+            [(self.pages,)] = driver.execute("PRAGMA page_count").fetchall()
+            self._read_logs(dict(driver.execute(_METAS).fetchall()), url)
+
+    def _read_logs(self, metas: dict[bytes, bytes], url: str) -> None:
+        owner = store_record.decode(metas.pop(STORE_KEY, b""), url=url)
+        self.store = owner.store
+        keys = keys_in_use().keys if owner.key_ids else ()
+        self.key_ids = owner.key_ids
+        for group, stored in metas.items():
+            with _ignoring_corruption(), closing(self._driver.execute(_RANGES, (group,))) as ranges:
+                meta = decrypt_meta(keys, owner.peer, group, stored) if keys else stored
+                record = log_record.decode(meta or b"", url=url)
+                _, last = ranges.fetchone() or (0, b"")
+                self.logs[group] = _Log(record, max(int.from_bytes(last), record.last_pruned.index))
+
+    def has_entries_after(self, group: bytes, index: int) -> bool:
+        """Return whether a log has no gap between an index and its end."""
+        record, expected = self.logs[group]
+        index = max(index, record.last_pruned.index)
+        with _ignoring_corruption(), closing(self._driver.execute(_RANGES, (group,))) as ranges:
+            for first, last in ranges:
+                if expected <= index or not first or int.from_bytes(last) != expected:
+                    break
+                expected = first - 1
+        return expected <= index
+
+    def is_intact(self) -> bool:
+        with _ignoring_corruption():
+            return self._driver.execute("PRAGMA integrity_check(1)").fetchall() == [("ok",)]
+        return False
+
+
+def require_matching_wal(database: Path, watermark: Path, url: str) -> None:
+    """Raise `CorruptEntry` if the WAL is of another state than the database.
+
+    SQLite deletes a WAL without a valid frame even here, so the caller must have saved it.
+    """
+    with _viewing(database, _ALONE, url) as alone, _viewing(database, _MERGED, url) as merged:
+        for key_id in merged.key_ids:  # Without its keys, the store would pass unread.
+            require_key(keys_in_use().keys, key_id, "the store", url)
+        short = _below_watermark(merged, watermark)
+        is_continued = not short and _continues(alone, merged)
+        shortened = [group for group in alone.logs if _is_shortened(group, alone, merged)]
+        if (
+            len({alone.store, merged.store} - {b""}) > 1
+            or short.intersection(shortened)
+            or (shortened and merged.pages < alone.pages)
+            or (not is_continued and not merged.is_intact() and alone.is_intact())
+        ):
+            raise mismatched(database, "wal", url)
+        if any(group in merged.logs for group in shortened):
+            _keep_copy(database)
+
+
+def mismatched(database: Path, suffix: str, url: str) -> CorruptEntry:
+    """Return the error for a file that SQLite must not write into the database."""
+    return CorruptEntry(
+        0,
+        f"{database.name}-{suffix} is of another state than {database.name}, as after a copy that "
+        "began while the node ran. Both are unchanged. If the original store exists, copy it again "
+        f"into an empty directory. Otherwise move {database}-{suffix} aside, and keep it",
+        url=url,
+    )
+
+
+def _is_shortened(group: bytes, alone: _View, merged: _View) -> bool:
+    old, new = alone.logs[group], merged.logs.get(group)
+    if new is None:
+        return True
+    before, after = old.record.hard_state, new.record.hard_state
+    if before.store != after.store:  # A reset starts the count again.
+        return is_successor(before.store, after.store)
+    return new.progress < old.progress and not before.is_unfinished_copy
+
+
+def _below_watermark(view: _View, path: Path) -> set[bytes]:
+    if (watermark := Watermark.open(path)) is None:
+        return set()
+    with closing(watermark):
+        return {
+            each for each in watermark.logs if _is_below(view.logs.get(each), watermark.mark(each))
+        }
+
+
+def _is_below(log: _Log | None, mark: Mark) -> bool:
+    return (log.progress if log else (0, 0)) < (mark.revision, mark.last_id.index)
+
+
+def _continues(alone: _View, merged: _View) -> bool:
+    common = {group: log for group, log in alone.logs.items() if group in merged.logs}
+    is_ahead = any(merged.logs[group].progress > log.progress for group, log in common.items())
+    ends = {group: log.end for group, log in common.items()}
+    return is_ahead and all(
+        merged.has_entries_after(each, ends.get(each, 0)) for each in merged.logs
+    )
+
+
+def _keep_copy(database: Path) -> None:
+    directory = Path(mkdtemp(".rescued", "mosaik-", database.parent))
+    try:
+        copy_synced(database, directory / database.name, mode=0o600)
+    except BaseException:  # A partial copy would take the space of the next one.
+        shutil.rmtree(directory, ignore_errors=True)
+        raise
+    sync_directory(directory)
+    sync_directory(database.parent)
+    _logger.warning("the write-ahead log shortens %s; a copy is kept in %s", database, directory)
+
+
+@contextmanager
+def _viewing(database: Path, options: str, url: str) -> Generator[_View]:
+    with closing(sqlite3.connect(f"{database.as_uri()}?{options}", uri=True)) as driver:
+        yield _View(driver, url)
+
+
+@contextmanager
+def _ignoring_corruption() -> Generator[None]:
+    try:
+        # SQLite's message may quote a corrupt schema, which the driver then fails to decode.
+        with suppress(CorruptEntry, UnicodeDecodeError):
+            yield
+    except sqlite3.Error as error:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF not in _UNREADABLE:
+            raise
