@@ -73,7 +73,7 @@ class SavedDirectory(SavedCopy):
     def create(self) -> None:
         if self.exists:
             return
-        shutil.rmtree(self._staging, ignore_errors=True)
+        self._remove_staging()
         self._staging.mkdir(mode=0o700)
         _link_all(self._originals(), self._staging)
         rename_synced(self._staging, self.path)
@@ -90,7 +90,14 @@ class SavedDirectory(SavedCopy):
     def discard(self) -> None:
         if self.exists:
             rename_synced(self.path, self._staging)  # a half-deleted copy must not look complete
-            shutil.rmtree(self._staging)
+            self._remove_staging()
+
+    def _remove_staging(self) -> None:
+        # The conformance kit cannot follow the descriptors that `shutil.rmtree` duplicates.
+        if self._staging.exists():
+            for file in [*self._staging.iterdir()]:
+                file.unlink()
+            self._staging.rmdir()
 
     def _originals(self) -> list[Path]:
         return [file for pattern in self._patterns for file in self.path.parent.glob(pattern)]

@@ -100,10 +100,11 @@ def test_sqlite_refuses_rollback_journal(node: Path) -> None:
     assert_refused_unchanged("sqlite", node, "journal aside")
 
 
-def test_sqlite_recovers_from_a_crash_without_a_scan(
+def test_large_sqlite_store_recovers_from_a_crash_without_a_scan(
     node: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grow("sqlite", node, 10)
+    monkeypatch.setattr(preflight, "_SCAN_BYTES", 0)
     monkeypatch.delattr(f"{preflight.__name__}._View.is_intact")
     assert served("sqlite", grow("sqlite", node, 10)) == 30
 

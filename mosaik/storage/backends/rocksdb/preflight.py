@@ -123,9 +123,13 @@ def check_records(directory: Path, url: str) -> bool:
 
 
 def has_leftovers(directory: Path) -> bool:
-    """Return whether there are other MANIFESTs or logs than the current one and the log that it names."""
+    """Return whether a table file may have been flushed after the current MANIFEST was written.
+
+    All files share one sequence of numbers, and a flush first starts a new log.
+    """
     logs, oldest = _logs_and_oldest_live(directory)
-    return [*logs] != [oldest] or len([*directory.glob("MANIFEST-*")]) > 1
+    tables = [int(path.stem) for path in directory.glob("*.sst") if path.stem.isdecimal()]
+    return [*logs] != [oldest] and max(tables, default=0) > oldest
 
 
 def require_consecutive_logs(directory: Path, url: str) -> None:

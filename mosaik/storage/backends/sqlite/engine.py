@@ -155,9 +155,10 @@ class SqliteEngine:
         path = self._path
         if not (size := path.stat().st_size):
             return
-        # A store has a rollback journal only before it has tables.
         journal = path.with_name(f"{path.name}-journal")
-        if size > _PAGE_SIZE and journal.exists() and journal.stat().st_size:
+        if journal.exists() and journal.stat().st_size:
+            if size <= _PAGE_SIZE:
+                return  # The creation was interrupted. A store has no rollback journal after that.
             raise mismatched(path, "journal", self._url)
         self._saved_copy.create()
         if not self._saved_copy.exists:

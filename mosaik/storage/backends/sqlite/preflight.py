@@ -11,7 +11,7 @@ WAL holds. The files are refused if the WAL would instead
 
 - turn the database into another store,
 - shorten a log, and thereby fall below the watermark or cut the file, or
-- break the trees of an intact database. That takes a scan, so it is tested only without that confirmation.
+- break the trees of an intact database. That takes a scan, which that confirmation spares a large one.
 
 A shorter log alone proves nothing: a crash during a checkpoint can leave the record of a truncation beside
 the entries that it removed. The WAL is then applied, but a copy of the database is kept.
@@ -38,6 +38,8 @@ from mosaik.storage.store.format.watermark import Mark, Watermark
 
 _logger = logging.getLogger(__name__)
 
+#: A database of up to this many bytes is always scanned.
+_SCAN_BYTES: Final = 64 << 20
 _ALONE: Final = "immutable=1"
 #: Only an exclusive connection reads a WAL without creating a file, and a read-only one cannot lock.
 _MERGED: Final = f"mode=ro&vfs={SQLITE_VFS_WITHOUT_LOCKS}"
@@ -113,13 +115,14 @@ def require_matching_wal(database: Path, watermark: Path, url: str) -> None:
         for key_id in merged.key_ids:  # Without its keys, the store would pass unread.
             require_key(keys_in_use().keys, key_id, "the store", url)
         short = _below_watermark(merged, watermark)
-        is_continued = not short and _continues(alone, merged)
+        is_small = database.stat().st_size <= _SCAN_BYTES
+        needs_scan = is_small or bool(short) or not _continues(alone, merged)
         shortened = [group for group in alone.logs if _is_shortened(group, alone, merged)]
         if (
             len({alone.store, merged.store} - {b""}) > 1
             or short.intersection(shortened)
             or (shortened and merged.pages < alone.pages)
-            or (not is_continued and not merged.is_intact() and alone.is_intact())
+            or (needs_scan and not merged.is_intact() and alone.is_intact())
         ):
             raise mismatched(database, "wal", url)
         if any(group in merged.logs for group in shortened):
