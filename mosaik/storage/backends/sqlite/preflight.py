@@ -115,9 +115,11 @@ def require_matching_wal(database: Path, watermark: Path, url: str) -> None:
         for key_id in merged.key_ids:  # Without its keys, the store would pass unread.
             require_key(keys_in_use().keys, key_id, "the store", url)
         short = _below_watermark(merged, watermark)
+        shortened = [group for group in alone.logs if _is_shortened(group, alone, merged)]
+        if shortened and short.isdisjoint(shortened) and not alone.is_intact():
+            shortened = []  # After half a checkpoint, above all of a VACUUM, a log may end anywhere.
         is_small = database.stat().st_size <= _SCAN_BYTES
         needs_scan = is_small or bool(short) or not _continues(alone, merged)
-        shortened = [group for group in alone.logs if _is_shortened(group, alone, merged)]
         if (
             len({alone.store, merged.store} - {b""}) > 1
             or short.intersection(shortened)
