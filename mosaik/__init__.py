@@ -58,6 +58,7 @@ if TYPE_CHECKING:
         IndexOf,
         Local,
         Machine,
+        Retry,
         Table,
         TaskRun,
         backfill,
@@ -108,6 +109,7 @@ __all__ = [
     "IdempotencyConflict",
     "ImportStopped",
     "Retired",
+    "Retry",
     "Since",
     "StoredAs",
     "Table",
@@ -159,6 +161,7 @@ _HOMES = {
     "command": _MACHINES,
     "query": _MACHINES,
     "task": _MACHINES,
+    "Retry": _MACHINES,
     "TaskRun": _MACHINES,
 }
 

@@ -102,6 +102,9 @@ class Group(Executing[aio.Group[C, Q, R], C, R], Generic[C, Q, R]):
     cancel_failed_tasks = waits(
         aio.Group[C, Q, R].cancel_failed_tasks, write_failure, is_open_ended=True
     )
+    cancel_tasks = waits(aio.Group[C, Q, R].cancel_tasks, write_failure, is_open_ended=True)
+    pause_tasks = waits(aio.Group[C, Q, R].pause_tasks, write_failure)
+    resume_tasks = waits(aio.Group[C, Q, R].resume_tasks, write_failure)
     release_tasks = waits(aio.Group[C, Q, R].release_tasks, write_failure)
     replace_key = waits(aio.Group[C, Q, R].replace_key, write_failure)
     finish_key_rotation = waits(aio.Group[C, Q, R].finish_key_rotation, write_failure)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from mosaik.machines.machine.tasks.run import ThreadGroup
 
 
@@ -19,6 +21,11 @@ class TaskRun(Protocol):
     @property
     def attempt(self) -> int:
         """The number of this run, from 1."""
+        ...
+
+    @property
+    def scheduled_at(self) -> datetime:
+        """The instant that the task is for."""
         ...
 
     @property

@@ -66,9 +66,9 @@ from mosaik.groups.clients.operator_protocol import (
 from mosaik.groups.clients.outcome_codec import OutcomeCodec
 from mosaik.groups.credential import Credential, check_caller_name
 from mosaik.groups.key import GroupKey
-from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
 from mosaik.groups.runtime.recorded_schema import RecordedSchema
-from mosaik.groups.runtime.tasks import check_id
+from mosaik.groups.runtime.tasks import check_filter, check_function, check_id
 from mosaik.groups.runtime.timers import TimerReport, check_limit
 from mosaik.groups.status import GroupReport, SnapshotReport
 from mosaik.machines.machine.declarations.schedule import check_key
@@ -416,26 +416,63 @@ class Operator:
         """Make a failed timer or backfill due, and return whether there was one; see `Group.retry_timer`."""
         return await self._change(operations.RetryTimer(check_key(key)), bool)
 
-    async def tasks(self, limit: int = 20, *, failed: bool = False) -> list[TaskReport]:
-        """Return up to ``limit`` tasks of a `Machine`, or only ``failed`` ones; see `Group.tasks`."""
-        request = operations.ListTasks(check_limit(limit), bool(failed))
+    async def tasks(
+        self,
+        limit: int = 20,
+        *,
+        failed: bool = False,
+        function: str | None = None,
+        state: str | None = None,
+        key: str | None = None,
+        id: str | None = None,
+        after: int | None = None,
+    ) -> list[TaskReport]:
+        """Return up to ``limit`` tasks of a `Machine` that match all arguments; see `Group.tasks`."""
+        wanted = check_filter(TaskFilter(function, state, key, id, after), failed=failed)
+        request: operations.Operation = operations.FindTasks(check_limit(limit), wanted)
+        if wanted in (TaskFilter(), TaskFilter(state="failed")):  # mosaik 0.11 serves these too.
+            request = operations.ListTasks(limit, wanted.state is not None)
         return await self._change(request, list[TaskReport])
 
     async def retry_task(self, id: str) -> bool:
         """Retry a failed task, and return whether there was one; see `Group.retry_task`."""
         return bool(await self._change(operations.RetryTasks(check_id(id)), int))
 
-    async def retry_failed_tasks(self) -> int:
-        """Retry all failed tasks, and return their number; see `Group.retry_failed_tasks`."""
+    async def retry_failed_tasks(self, function: str | None = None) -> int:
+        """Retry failed tasks, and return their number; see `Group.retry_failed_tasks`."""
+        if function is not None:
+            return await self._change(operations.RetryFunction(check_function(function)), int)
         return await self._change(operations.RetryTasks(None), int)
 
     async def cancel_task(self, id: str) -> bool:
         """Cancel a task, and return whether there was one; see `Group.cancel_task`."""
         return bool(await self._change(operations.CancelTasks(check_id(id)), int))
 
-    async def cancel_failed_tasks(self) -> int:
-        """Cancel all failed tasks, and return their number; see `Group.cancel_failed_tasks`."""
+    async def cancel_failed_tasks(self, function: str | None = None) -> int:
+        """Cancel failed tasks, and return their number; see `Group.cancel_failed_tasks`."""
+        if function is not None:
+            return await self._change(
+                operations.CancelFunction(check_function(function), failed=True), int
+            )
         return await self._change(operations.CancelTasks(None), int)
+
+    async def cancel_tasks(self, function: str) -> int:
+        """Cancel all tasks of a function, and return their number; see `Group.cancel_tasks`."""
+        return await self._change(
+            operations.CancelFunction(check_function(function), failed=False), int
+        )
+
+    async def pause_tasks(self, function: str) -> bool:
+        """Start no task of a function, and return whether that is new; see `Group.pause_tasks`."""
+        return await self._change(
+            operations.PauseFunction(check_function(function), is_paused=True), bool
+        )
+
+    async def resume_tasks(self, function: str) -> bool:
+        """End the pause of a function, and return whether it had one; see `Group.resume_tasks`."""
+        return await self._change(
+            operations.PauseFunction(check_function(function), is_paused=False), bool
+        )
 
     async def release_tasks(self) -> bool:
         """Let tasks run after a restore, and return whether they were held; see `Group.release_tasks`."""

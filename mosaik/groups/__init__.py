@@ -39,7 +39,11 @@ if TYPE_CHECKING:
     from mosaik.groups.manager import Groups
     from mosaik.groups.results import AppliedRange, Consistency, Pending, QueryResultAt
     from mosaik.groups.runtime.machine.sweep_reports import SweepReport
-    from mosaik.groups.runtime.machine.task_reports import TaskCounts, TaskReport
+    from mosaik.groups.runtime.machine.task_reports import (
+        TaskCounts,
+        TaskFunctionReport,
+        TaskReport,
+    )
     from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
     from mosaik.groups.runtime.timers import TimerReport
     from mosaik.groups.status import (
@@ -93,6 +97,7 @@ __all__ = [
     "StorageStage",
     "SweepReport",
     "TaskCounts",
+    "TaskFunctionReport",
     "TaskReport",
     "TicketValidator",
     "TimerReport",
@@ -136,6 +141,7 @@ _HOMES = {
     "StorageStage": "mosaik.groups.builder",
     "SweepReport": "mosaik.groups.runtime.machine.sweep_reports",
     "TaskCounts": "mosaik.groups.runtime.machine.task_reports",
+    "TaskFunctionReport": "mosaik.groups.runtime.machine.task_reports",
     "TaskReport": "mosaik.groups.runtime.machine.task_reports",
     "TicketValidator": "mosaik.tickets.validator",
     "TimerReport": "mosaik.groups.runtime.timers",

@@ -25,12 +25,15 @@ from mosaik.groups.runtime import closing
 from mosaik.groups.runtime.backup import stream_group
 from mosaik.groups.runtime.changes import leave, reconfigure, remove, transfer, upgrade
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
 from mosaik.groups.runtime.machine.watchers import Part
 from mosaik.groups.runtime.tasks import (
     cancel_tasks,
+    check_filter,
+    check_function,
     check_id,
     list_tasks,
+    pause_tasks,
     release_tasks,
     retry_tasks,
 )
@@ -588,19 +591,35 @@ class Group(Generic[C, Q, R]):
         self._require_writable()
         return await retry_timer(self._running, key)
 
-    async def tasks(self, limit: int = 20, *, failed: bool = False) -> list[TaskReport]:
+    async def tasks(
+        self,
+        limit: int = 20,
+        *,
+        failed: bool = False,
+        function: str | None = None,
+        state: str | None = None,
+        key: str | None = None,
+        id: str | None = None,
+        after: int | None = None,
+    ) -> list[TaskReport]:
         """Return the pending and failed tasks of a `Machine`, in the order of enqueueing.
 
         Args:
             limit: The most tasks to return, up to 1,000. `inspect` counts them all.
             failed: Return only those that have failed.
+            function: Return only those with this `TaskReport.name`.
+            state: Likewise for `TaskReport.state`.
+            key: Likewise for `TaskReport.key`.
+            id: Likewise for `TaskReport.id`.
+            after: For the next page, the `TaskReport.cursor` of the last task of this one.
 
         Raises:
             ConfigError: The state machine is not a `Machine`, or the limit is invalid.
             QueryOffline: No quorum confirmed the state within ``query_timeout``.
         """
         self._require_open()
-        return await list_tasks(self._running, limit, failed=failed)
+        wanted = check_filter(TaskFilter(function, state, key, id, after), failed=failed)
+        return await list_tasks(self._running, limit, wanted)
 
     async def retry_task(self, id: str) -> bool:
         """Give a failed task all its attempts again. It keeps its id, and goes to the end of its queue.
@@ -617,15 +636,15 @@ class Group(Generic[C, Q, R]):
                 `tasks` and `execute`.
         """
         self._require_writable()
-        return bool(await retry_tasks(self._running, check_id(id)))
+        return bool(await retry_tasks(self._running, TaskFilter(id=check_id(id))))
 
-    async def retry_failed_tasks(self) -> int:
-        """Do `retry_task` for each task that has failed by now, and return their number.
+    async def retry_failed_tasks(self, function: str | None = None) -> int:
+        """Do `retry_task` for each failed task, or for those of one ``function``, and return their number.
 
         Many tasks take several log entries, so after an error some may have been retried.
         """
         self._require_writable()
-        return await retry_tasks(self._running, None)
+        return await retry_tasks(self._running, check_filter(TaskFilter(function), failed=True))
 
     async def cancel_task(self, id: str) -> bool:
         """Remove a pending or failed task. See `retry_task` for the argument and the errors.
@@ -636,15 +655,49 @@ class Group(Generic[C, Q, R]):
             False if no task has this id.
         """
         self._require_writable()
-        return bool(await cancel_tasks(self._running, check_id(id)))
+        return bool(await cancel_tasks(self._running, TaskFilter(id=check_id(id))))
 
-    async def cancel_failed_tasks(self) -> int:
-        """Do `cancel_task` for each task that has failed by now, and return their number.
+    async def cancel_failed_tasks(self, function: str | None = None) -> int:
+        """Do `cancel_task` for each failed task, or for those of one ``function``, and return their number.
 
         Many tasks take several log entries, so after an error some may have been cancelled.
         """
         self._require_writable()
-        return await cancel_tasks(self._running, None)
+        return await cancel_tasks(self._running, check_filter(TaskFilter(function), failed=True))
+
+    async def cancel_tasks(self, function: str) -> int:
+        """Do `cancel_task` for each pending or failed task of a function, and return their number.
+
+        Many tasks take several log entries. To keep any from starting meanwhile, first use `pause_tasks`.
+        """
+        self._require_writable()
+        return await cancel_tasks(self._running, TaskFilter(check_function(function)))
+
+    async def pause_tasks(self, function: str) -> bool:
+        """Start no task of a function until `resume_tasks`. Runs go on, and commands can still enqueue.
+
+        Args:
+            function: The task's name.
+
+        Returns:
+            False if it was paused already.
+
+        Raises:
+            ConfigError: The machine has no such task.
+            VersionNotInForce: The upgrade from mosaik 0.11 is not complete. The other errors are those of
+                `tasks` and `execute`.
+        """
+        self._require_writable()
+        return await pause_tasks(self._running, function, is_paused=True)
+
+    async def resume_tasks(self, function: str) -> bool:
+        """End the pause of a function, whether `pause_tasks` or its crashes have caused that.
+
+        Returns:
+            False if it was not paused.
+        """
+        self._require_writable()
+        return await pause_tasks(self._running, function, is_paused=False)
 
     async def release_tasks(self) -> bool:
         """Let tasks run after a restore or a forced recovery. See `retry_task` for the errors.

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from mosaik.machines.machine.declarations.methods import command, query
     from mosaik.machines.machine.declarations.tasks import Task, TaskRequest, task
     from mosaik.machines.machine.indexes.declaration import IndexOf
+    from mosaik.machines.machine.tasks.retry import Retry
     from mosaik.machines.machine.tasks.run import TaskRun
 
 __all__ = [
@@ -49,6 +50,7 @@ __all__ = [
     "Map",
     "NoOp",
     "Query",
+    "Retry",
     "StateMachine",
     "Table",
     "Task",
@@ -75,6 +77,7 @@ _HOMES = {
     "MachineContext": "mosaik.machines.machine.context",
     "command": _METHODS,
     "query": _METHODS,
+    "Retry": "mosaik.machines.machine.tasks.retry",
     "Task": _TASKS,
     "TaskRequest": _TASKS,
     "TaskRun": "mosaik.machines.machine.tasks.run",

@@ -184,6 +184,7 @@ class MetricsCollector(Collector):
             *_histograms(status),
             *_group_gauges(labelled),
             _commands(labelled),
+            *_task_functions(labelled),
             *_member_gauges(labelled),
             *_streams(status.streams),
         ]
@@ -233,9 +234,14 @@ def _counters(status: NodeStatus) -> Iterator[Metric]:
 def _histograms(status: NodeStatus) -> Iterator[Metric]:
     for name, (help_text, read) in _HISTOGRAMS.items():
         histogram = read(status)
-        bounds = [*map(str, histogram.bounds), "+Inf"]
-        buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
-        yield HistogramMetricFamily(f"mosaik_{name}_seconds", help_text, buckets, histogram.sum)
+        yield HistogramMetricFamily(
+            f"mosaik_{name}_seconds", help_text, _buckets(histogram), histogram.sum
+        )
+
+
+def _buckets(histogram: Histogram) -> list[tuple[str, int]]:
+    bounds = [*map(str, histogram.bounds), "+Inf"]
+    return list(zip(bounds, accumulate(histogram.counts), strict=True))
 
 
 def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
@@ -295,6 +301,37 @@ def _commands(groups: Sequence[tuple[str, GroupReport]]) -> Metric:
             for outcome, count in outcomes.items():
                 family.add_metric((name, command, outcome), count)
     return family
+
+
+def _task_functions(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:
+    labels = ("group", "function")
+    functions = [
+        ((name, each.name), each)
+        for name, group in groups
+        if group.tasks
+        for each in group.tasks.functions
+    ]
+    yield _gauge(
+        "task_calls",
+        "Tasks of one function.",
+        (*labels, "state"),
+        [
+            ((*names, state), getattr(each, state))
+            for names, each in functions
+            for state in ("waiting", "running", "failed")
+        ],
+    )
+    paused = [(names, bool(each.paused)) for names, each in functions]
+    yield _gauge("task_paused", "1 while the function is paused.", labels, paused)
+    overdue = [(names, each.overdue_seconds) for names, each in functions]
+    yield _gauge("task_overdue_seconds", "The age of its oldest due task.", labels, overdue)
+    durations = HistogramMetricFamily(
+        "mosaik_task_duration_seconds", "Time that a run on this node took.", labels=labels
+    )
+    for name, group in groups:
+        for function, histogram in group.activity.task_durations.items():
+            durations.add_metric((name, function), _buckets(histogram), histogram.sum)
+    yield durations
 
 
 def _member_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]:

@@ -25,7 +25,14 @@ from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.sweeps.planning import awaited_sweep
 from mosaik.machines.machine.sweeps.slices import Pace
 from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, sweeps_in
-from mosaik.machines.machine.tasks.commands import FinishRun, StartTasks
+from mosaik.machines.machine.tasks.commands import (
+    CancelTasks,
+    FailRun,
+    FinishRun,
+    PauseTasks,
+    RetryTasks,
+    StartTasks,
+)
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Applied, Cursor
@@ -257,22 +264,52 @@ class MachineHarness(Generic[C, Q, R]):
             if isinstance(rejection, DuplicateKey):  # It has failed the timer or the task.
                 raise
 
-    def tasks(self, *, failed: bool = False) -> list[HarnessTask]:
+    def tasks(self, *, failed: bool = False, function: str | None = None) -> list[HarnessTask]:
         """Return the pending tasks in the order of enqueueing, with the next run of each periodic one.
 
         Args:
             failed: Return those that are kept as failed instead.
+            function: Return only those with this name.
         """
         if (runner := self._runner) is None:
             return []
         tasks = (it for it in TaskStore(runner.rows).all() if (it.phase is Phase.FAILED) == failed)
-        return [describe_task(runner, task, self.time_ms) for task in tasks]
+        return [
+            describe_task(runner, task, self.time_ms)
+            for task in tasks
+            if function in (None, task.name)
+        ]
+
+    def retry_failed_tasks(self, function: str | None = None) -> int:
+        """Do `mosaik.Group.retry_failed_tasks`. The tasks then wait for `run_tasks`."""
+        failed = self.tasks(failed=True, function=function)
+        return self._operate(function, *(RetryTasks([each.id]) for each in failed))
+
+    def cancel_tasks(self, function: str) -> int:
+        """Do `mosaik.Group.cancel_tasks`."""
+        tasks = self.tasks(function=function) + self.tasks(failed=True, function=function)
+        return self._operate(function, *(CancelTasks([each.id]) for each in tasks))
+
+    def pause_tasks(self, function: str) -> bool:
+        """Do `mosaik.Group.pause_tasks`, so that `run_tasks` leaves a function out."""
+        return bool(self._operate(function, PauseTasks(function, is_paused=True)))
+
+    def resume_tasks(self, function: str) -> bool:
+        """Do `mosaik.Group.resume_tasks`."""
+        return bool(self._operate(function, PauseTasks(function, is_paused=False)))
+
+    def _operate(self, function: str | None, *commands: object) -> int:
+        names = sorted(self._runner.definition.tasks) if self._runner else []
+        if function is not None and function not in names and not self.tasks(function=function):
+            raise ConfigError(f"the machine has no task {function!r}; pass one of {names}")
+        return sum(cast("int", self.execute(cast("C", each))) for each in commands)
 
     def run_tasks(self, limit: int | None = None) -> int:
         """Run the tasks that are due, one at a time and without a timeout, and apply what they return.
 
         That includes the tasks which become due meanwhile. Log time stands still. If a task or its command
         fails, that is recorded as in a group, and then raised. `advance` to the retry, and call this again.
+        Delays have no jitter here.
 
         Args:
             limit: The most runs.
@@ -309,7 +346,7 @@ class MachineHarness(Generic[C, Q, R]):
             self._isolated(execution.start)
             outcome: Any = await execution.stopped
             if execution.error is not None:
-                self.execute(outcome)
+                self._execute_without_caller(outcome)
                 raise execution.error
             self._outcome = outcome
         try:
@@ -441,6 +478,8 @@ def _has_schema_work(runner: Runner) -> bool:
 def _describe_failure(command: object) -> str:
     if isinstance(command, FireTimer):
         return f"the timer {command.key!r} would change nothing, and be tried again"
+    if isinstance(command, FailRun):
+        return "the task with this on_failure would be kept as failed"
     if isinstance(command, FinishRun):
         return "the task that returned this command would be kept as failed"
     return f"{preview(command)} would raise CommandFailed and change nothing"

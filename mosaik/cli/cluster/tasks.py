@@ -1,7 +1,7 @@
-"""``mosaik task``: list, retry, cancel and release the tasks of a `Machine`."""
+"""``mosaik task``: list, retry, cancel, pause and release the tasks of a `Machine`."""
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -11,13 +11,16 @@ from mosaik.cli.options import json_option
 from mosaik.cli.output import format_remote, format_table, print_result, printable
 from mosaik.client.operator import Operator
 from mosaik.errors import RemoteTraceback
-from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.groups.runtime.machine.task_reports import TASK_STATES, TaskReport
 
 _HEADER: Final = ("ID", "TASK", "STATE", "DUE", "RUNS", "FAILURES", "LOST", "KEY", "QUEUE")
 _NAME_CHARS: Final = 40
 _ERROR_CHARS: Final = 200
 
 _id_argument: Final = click.argument("id", required=False)
+_function_option: Final = click.option(
+    "--function", metavar="NAME", help="The tasks of this function."
+)
 _all_failed_option: Final = click.option(
     "--failed", is_flag=True, help="All tasks that have failed, instead of ID."
 )
@@ -25,7 +28,7 @@ _all_failed_option: Final = click.option(
 
 @click.group()
 def task() -> None:
-    """List, retry, cancel and release the tasks of a running Machine.
+    """List, retry, cancel, pause and release the tasks of a running Machine.
 
     All of that needs a quorum.
     """
@@ -34,19 +37,26 @@ def task() -> None:
 @task.command("list")
 @with_operator
 @click.option("--failed", is_flag=True, help="List only the tasks that have failed.")
+@_function_option
+@click.option("--state", type=click.Choice(TASK_STATES), help="The tasks in this state.")
+@click.option("--key", help="The tasks with this key.")
+@click.option("--id", help="The task with this id.")
+@click.option("--after", type=int, metavar="CURSOR", help="Continue an earlier list.")
 @limit_option
 @json_option
-async def list_tasks(operator: Operator, failed: bool, limit: int, as_json: bool) -> None:
+async def list_tasks(operator: Operator, limit: int, as_json: bool, **wanted: Any) -> None:
     """List the pending and failed tasks, the oldest first, each with its last error and its traceback.
 
     A task is scheduled until it is DUE, and then ready until a slot is free. It is blocked behind another of
     its queue, held after a restore or in safe mode, and unknown if the member's code lacks it. For one that
-    is running, cancelling or failed, DUE says since when.
+    is running, cancelling or failed, DUE says since when. A suspect waits to run alone after lost runs.
 
     LOST counts the runs in a row during which the leader vanished. Only --json shows long texts in full.
     """
-    tasks = await operator.tasks(limit, failed=failed)
-    nothing = "no failed tasks" if failed else "no tasks"
+    tasks = await operator.tasks(limit, **wanted)
+    nothing = "no failed tasks" if wanted.pop("failed") else "no tasks"
+    if any(each is not None for each in wanted.values()):
+        nothing += " match"
     print_result(tasks, _format_tasks(tasks, limit) if tasks else nothing, as_json=as_json)
 
 
@@ -54,14 +64,17 @@ async def list_tasks(operator: Operator, failed: bool, limit: int, as_json: bool
 @with_operator
 @_id_argument
 @_all_failed_option
+@_function_option
 @json_option
-async def retry(operator: Operator, id: str | None, failed: bool, as_json: bool) -> int:
+async def retry(
+    operator: Operator, id: str | None, failed: bool, function: str | None, as_json: bool
+) -> int:
     """Give the failed task ID all its attempts again. It keeps its id, and goes to the end of its queue.
 
     Exits with status 5 if no failed task has that id.
     """
-    _require_one_choice(id, failed)
-    count = await (operator.retry_failed_tasks() if id is None else operator.retry_task(id))
+    _require_one_choice(id, failed, function)
+    count = await (operator.retry_failed_tasks(function) if id is None else operator.retry_task(id))
     return _report("retried", int(count), id, "failed task", as_json)
 
 
@@ -69,14 +82,22 @@ async def retry(operator: Operator, id: str | None, failed: bool, as_json: bool)
 @with_operator
 @_id_argument
 @_all_failed_option
+@_function_option
 @json_option
-async def cancel(operator: Operator, id: str | None, failed: bool, as_json: bool) -> int:
+async def cancel(
+    operator: Operator, id: str | None, failed: bool, function: str | None, as_json: bool
+) -> int:
     """Remove the task ID for good. A running one is asked to stop, and a periodic one skips a period.
 
     Exits with status 5 if there is no such task.
     """
-    _require_one_choice(id, failed)
-    count = await (operator.cancel_failed_tasks() if id is None else operator.cancel_task(id))
+    _require_one_choice(id, failed, function)
+    if function is not None and not failed:
+        count = await operator.cancel_tasks(function)
+    else:
+        count = await (
+            operator.cancel_failed_tasks(function) if id is None else operator.cancel_task(id)
+        )
     return _report("cancelled", int(count), id, "task", as_json)
 
 
@@ -94,9 +115,31 @@ async def release(operator: Operator, as_json: bool) -> None:
     print_result({"released": was_held}, text, as_json=as_json)
 
 
-def _require_one_choice(id: str | None, failed: bool) -> None:
-    if failed == (id is not None):
-        raise click.UsageError("pass either the ID of a task or --failed")
+@task.command()
+@with_operator
+@click.argument("name")
+@json_option
+async def pause(operator: Operator, name: str, as_json: bool) -> None:
+    """Start no task of the function NAME. Runs go on, and commands can still enqueue."""
+    is_change = await operator.pause_tasks(name)
+    text = f"paused {name}" if is_change else f"{name} is paused already"
+    print_result({"paused": is_change}, text, as_json=as_json)
+
+
+@task.command()
+@with_operator
+@click.argument("name")
+@json_option
+async def resume(operator: Operator, name: str, as_json: bool) -> None:
+    """Let the tasks of the function NAME start again, after a pause or after it has killed leaders."""
+    is_change = await operator.resume_tasks(name)
+    text = f"resumed {name}" if is_change else f"{name} is not paused"
+    print_result({"resumed": is_change}, text, as_json=as_json)
+
+
+def _require_one_choice(id: str | None, failed: bool, function: str | None) -> None:
+    if (failed or function is not None) == (id is not None):
+        raise click.UsageError("pass either the ID of a task, or --failed, --function or both")
 
 
 def _report(verb: str, count: int, id: str | None, noun: str, as_json: bool) -> int:
@@ -124,7 +167,9 @@ def _format_tasks(tasks: list[TaskReport], limit: int) -> Iterator[str]:
         if each.error_frames:
             shown.add(each.error_frames)
     if len(tasks) == limit:
-        yield f"(stopped at --limit {limit}; `mosaik status` counts all)"
+        cursor = tasks[-1].cursor
+        hint = "`mosaik status` counts all" if cursor is None else f"continue with --after {cursor}"
+        yield f"(stopped at --limit {limit}; {hint})"
 
 
 def _cells(task: TaskReport) -> tuple[object, ...]:

@@ -27,10 +27,17 @@ from mosaik.groups.runtime.changes import (
     upgrade,
 )
 from mosaik.groups.runtime.lifecycle import RunningGroup
-from mosaik.groups.runtime.machine.task_reports import TaskReport
+from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskReport
 from mosaik.groups.runtime.recorded_schema import RecordedSchema, read_schema
 from mosaik.groups.runtime.state import FENCED
-from mosaik.groups.runtime.tasks import cancel_tasks, list_tasks, release_tasks, retry_tasks
+from mosaik.groups.runtime.tasks import (
+    cancel_tasks,
+    check_filter,
+    list_tasks,
+    pause_tasks,
+    release_tasks,
+    retry_tasks,
+)
 from mosaik.groups.runtime.timers import TimerReport, cancel_timer, list_timers, retry_timer
 from mosaik.groups.status import GroupReport, SnapshotReport, inspect_group, snapshot_report
 from mosaik.groups.status.build import is_available, is_connected
@@ -201,7 +208,7 @@ class ListTasks(_Operation, frozen=True, tag=24):
     failed: bool
 
     async def run(self, running: RunningGroup) -> list[TaskReport]:
-        return await list_tasks(running, self.limit, failed=self.failed)
+        return await list_tasks(running, self.limit, check_filter(TaskFilter(), failed=self.failed))
 
 
 class RetryTasks(_Operation, frozen=True, tag=25):
@@ -210,7 +217,9 @@ class RetryTasks(_Operation, frozen=True, tag=25):
     id: str | None
 
     async def run(self, running: RunningGroup) -> int:
-        return await retry_tasks(running, self.id)
+        return await retry_tasks(
+            running, check_filter(TaskFilter(id=self.id), failed=self.id is None)
+        )
 
 
 class CancelTasks(_Operation, frozen=True, tag=26):
@@ -219,7 +228,9 @@ class CancelTasks(_Operation, frozen=True, tag=26):
     id: str | None
 
     async def run(self, running: RunningGroup) -> int:
-        return await cancel_tasks(running, self.id)
+        return await cancel_tasks(
+            running, check_filter(TaskFilter(id=self.id), failed=self.id is None)
+        )
 
 
 class ReleaseTasks(_Operation, frozen=True, tag=27):
@@ -227,6 +238,47 @@ class ReleaseTasks(_Operation, frozen=True, tag=27):
 
     async def run(self, running: RunningGroup) -> bool:
         return await release_tasks(running)
+
+
+class FindTasks(_Operation, frozen=True, tag=28):
+    """Do `ListTasks` with a filter. mosaik 0.11 would ignore a further field of that."""
+
+    limit: int
+    wanted: TaskFilter
+
+    async def run(self, running: RunningGroup) -> list[TaskReport]:
+        return await list_tasks(running, self.limit, check_filter(self.wanted))
+
+
+class RetryFunction(_Operation, frozen=True, tag=29):
+    """Retry the failed tasks of a function. The result is their number."""
+
+    function: str
+
+    async def run(self, running: RunningGroup) -> int:
+        return await retry_tasks(running, check_filter(TaskFilter(self.function), failed=True))
+
+
+class CancelFunction(_Operation, frozen=True, tag=30):
+    """Cancel the tasks of a function, or only the failed ones. The result is their number."""
+
+    function: str
+    failed: bool
+
+    async def run(self, running: RunningGroup) -> int:
+        return await cancel_tasks(
+            running, check_filter(TaskFilter(self.function), failed=self.failed)
+        )
+
+
+class PauseFunction(_Operation, frozen=True, tag=31):
+    """Pause or resume the tasks of a function. The result says whether that is a change."""
+
+    function: str
+    is_paused: bool
+
+    async def run(self, running: RunningGroup) -> bool:
+        return await pause_tasks(running, self.function, is_paused=self.is_paused)
 
 
 class FinishKeyRotation(_Operation, frozen=True, tag=20):
@@ -267,6 +319,10 @@ ForCredentials = (
     | RetryTasks
     | CancelTasks
     | ReleaseTasks
+    | FindTasks
+    | RetryFunction
+    | CancelFunction
+    | PauseFunction
 )
 Operation = ForCredentials | Revoke | FinishKeyRotation
 

@@ -40,6 +40,7 @@ from mosaik.errors import (
 )
 from mosaik.groups.clients.admission import Pass, report_denial
 from mosaik.groups.clients.operations import (
+    FindTasks,
     ForCredentials,
     GetStatus,
     ListTasks,
@@ -213,7 +214,7 @@ async def _answer(
                 "application's Group handle, or set [clients] allow_admin = true there"
             )
         result = await perform(running, operation, link.remote)
-        if proved.caller is not None and isinstance(operation, ListTasks):
+        if proved.caller is not None and isinstance(operation, ListTasks | FindTasks):
             result = [replace(it, error_frames="") for it in cast("list[TaskReport]", result)]
         if isasyncgen(result):
             if backups.locked():

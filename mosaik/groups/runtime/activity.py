@@ -7,7 +7,7 @@ on the event loop. Other threads see only the immutable copies that `Activity.re
 import logging
 import time
 from bisect import bisect_left, bisect_right
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from math import inf
 from types import EllipsisType
@@ -27,6 +27,8 @@ LATENCY_BOUNDS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025),
     *(0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
 )
+#: Likewise for the runs of tasks.
+_TASK_BOUNDS: Final = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 3600.0)
 #: The length of a group's timeline.
 MAX_EVENTS: Final = 64
 #: The most batches that one `IndexTimer` times at once. Further ones are not measured.
@@ -102,6 +104,7 @@ class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):
         apply_latency: From a batch being committed and durable here until it is applied.
         commands: For each command name, how many succeeded, were rejected and failed. Only a group's
             own report has them.
+        task_durations: Likewise for each task function, how long its runs on this node took.
     """
 
     counters: Counters = msgspec.field(default_factory=Counters)
@@ -109,6 +112,7 @@ class ActivityReport(msgspec.Struct, frozen=True, kw_only=True):
     sync_latency: Histogram = Histogram()
     apply_latency: Histogram = Histogram()
     commands: dict[str, dict[str, int]] = {}
+    task_durations: dict[str, Histogram] = {}
 
 
 class EventReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -132,16 +136,17 @@ class EventReport(msgspec.Struct, frozen=True, kw_only=True):
 class Latencies:
     """The mutable form of a `Histogram`."""
 
-    def __init__(self) -> None:
-        self._counts = [0] * (len(LATENCY_BOUNDS) + 1)
+    def __init__(self, bounds: tuple[float, ...] = LATENCY_BOUNDS) -> None:
+        self._bounds = bounds
+        self._counts = [0] * (len(bounds) + 1)
         self._sum = 0.0
 
     def observe(self, seconds: float) -> None:
-        self._counts[bisect_left(LATENCY_BOUNDS, seconds)] += 1
+        self._counts[bisect_left(self._bounds, seconds)] += 1
         self._sum += seconds
 
     def report(self) -> Histogram:
-        return Histogram(counts=tuple(self._counts), sum=self._sum)
+        return Histogram(bounds=self._bounds, counts=tuple(self._counts), sum=self._sum)
 
 
 class IndexTimer:
@@ -237,6 +242,7 @@ class Activity:
         self.commit_latency: Final = Latencies()
         self.sync_latency: Final = Latencies()
         self.apply_latency: Final = Latencies()
+        self.task_durations: Final = defaultdict[str, Latencies](lambda: Latencies(_TASK_BOUNDS))
         self.events: Final[deque[EventReport]] = deque(maxlen=MAX_EVENTS)
 
     def record(
@@ -281,6 +287,7 @@ class Activity:
             sync_latency=self.sync_latency.report(),
             apply_latency=self.apply_latency.report(),
             commands={name: dict(each) for name, each in self.commands.by_name.items()},
+            task_durations={name: each.report() for name, each in self.task_durations.items()},
         )
 
 

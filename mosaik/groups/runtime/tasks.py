@@ -1,15 +1,22 @@
 """An operator's access to the tasks of a `Machine`. It runs no code of the application."""
 
-from itertools import islice
 from typing import Final
+
+from msgspec.structs import astuple
 
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.kind import TaskAccess
-from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
+from mosaik.groups.runtime.machine.task_reports import (
+    TASK_STATES,
+    TaskFilter,
+    TaskHealth,
+    TaskReport,
+)
 from mosaik.groups.runtime.timers import catch_up, check_limit
 
 _MAX_ID: Final = 100
+_MAX_TEXT: Final = 1024
 
 
 def check_id(id: object) -> str:
@@ -19,29 +26,57 @@ def check_id(id: object) -> str:
     return str.__str__(id)
 
 
+def check_function(function: object) -> str:
+    """Return what may be the name of a task, or raise `ConfigError`."""
+    if not isinstance(function, str) or len(function) > _MAX_TEXT or not function.isidentifier():
+        raise ConfigError(f"function must be a task's name as a str, not {function!r:.100}")
+    return str.__str__(function)
+
+
+def check_filter(wanted: TaskFilter, *, failed: bool = False) -> TaskFilter:
+    """Return a valid filter, which is narrowed to the ``failed`` tasks, or raise `ConfigError`."""
+    function, state, key, id, after = astuple(wanted)
+    states = ("failed",) if failed else TASK_STATES
+    if state is not None and state not in states:
+        raise ConfigError(f"state must be one of {', '.join(states)}, not {state!r:.100}")
+    if key is not None and (not isinstance(key, str) or len(key) > _MAX_TEXT):
+        raise ConfigError(f"key must be a str as it was passed to using(), not {key!r:.100}")
+    if after is not None and (type(after) is not int or not 0 <= after < 1 << 63):
+        raise ConfigError(f"after must be the cursor of a listed task, not {after!r:.100}")
+    function = None if function is None else check_function(function)
+    id = None if id is None else check_id(id)
+    return TaskFilter(function, "failed" if failed else state, key, id, after)
+
+
 def task_health(running: RunningGroup) -> TaskHealth | None:
     """Sum up the applied tasks. Return None if the machine uses none, or its state is not at hand."""
     tasks = _applied_tasks(running) if running.host.applier.is_readable else None
     return None if tasks is None else tasks.health()
 
 
-async def list_tasks(running: RunningGroup, limit: int, *, failed: bool) -> list[TaskReport]:
+async def list_tasks(running: RunningGroup, limit: int, wanted: TaskFilter) -> list[TaskReport]:
     """Return the first tasks in the order of enqueueing, as a strong query would."""
     check_limit(limit)
     tasks = await _current_tasks(running)
-    return [*islice(tasks.reports(failed=failed), limit)]
+    return await tasks.reports(wanted, limit)
 
 
-async def retry_tasks(running: RunningGroup, id: str | None) -> int:
-    """Retry a failed task, or for None all that have failed by now. Return their number."""
+async def retry_tasks(running: RunningGroup, wanted: TaskFilter) -> int:
+    """Retry the failed tasks that match by now. Return their number."""
     tasks = await _current_tasks(running)
-    return await _execute(running, await tasks.retries(id))
+    return await _execute(running, await tasks.retries(wanted))
 
 
-async def cancel_tasks(running: RunningGroup, id: str | None) -> int:
-    """Cancel a task, or for None all that have failed by now. Return their number."""
+async def cancel_tasks(running: RunningGroup, wanted: TaskFilter) -> int:
+    """Cancel the tasks that match by now. Return their number."""
     tasks = await _current_tasks(running)
-    return await _execute(running, await tasks.cancellations(id))
+    return await _execute(running, await tasks.cancellations(wanted))
+
+
+async def pause_tasks(running: RunningGroup, function: str, *, is_paused: bool) -> bool:
+    """Pause or resume a function. Return False if that is no change."""
+    tasks = await _current_tasks(running)
+    return bool(await _execute(running, tasks.pause(check_function(function), is_paused=is_paused)))
 
 
 async def release_tasks(running: RunningGroup) -> bool:

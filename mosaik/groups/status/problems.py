@@ -37,6 +37,12 @@ _BRIEF_WAIT: Final = 2.0
 #: The share of the process's memory from which rows should move to a file. A snapshot may copy many.
 _LARGE_SHARE: Final = 1 / 3
 
+_PAUSE_REASONS: Final = {
+    "operator": "an operator has asked for that",
+    "crashes": "one leader after another vanished while it ran",
+    "full": "there is no room to keep more of its failed commands",
+}
+
 #: The part of `CATALOG` that is about timers, tasks, code and settings. None is a reason to put off a
 #: restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
@@ -63,6 +69,16 @@ BACKGROUND_PROBLEMS: Final = {
         "No task runs, because this cluster was restored or recovered. Tasks waiting: {count:,}.",
         "They may have run before. Check `mosaik task list`, and cancel those that must not run again. "
         "Then run `mosaik task release`, unless this is a copy for testing.",
+    ),
+    "task_paused": (
+        "warning",
+        "The task {name} is paused, because {reason}. Calls waiting: {count:,}.",
+        "`mosaik task list --function` shows its calls. Remove the cause, and use `mosaik task resume`.",
+    ),
+    "task_suspected": (
+        "warning",
+        "The leader vanished during {count} runs in a row of the task {name}, which waits to run alone.",
+        "It goes on by itself. If it is what kills the leaders, use `mosaik task pause`.",
     ),
     "task_failed": (
         "warning",
@@ -511,6 +527,12 @@ def _task_problems(tasks: TaskHealth, *, is_leader: bool) -> Iterator[Problem]:
     counts = tasks.counts
     if counts.held:
         yield problem("tasks_held", count=counts.waiting)
+    for each in counts.functions:
+        if each.paused:
+            reason = _PAUSE_REASONS[each.paused]
+            yield problem("task_paused", name=each.name, reason=reason, count=each.waiting)
+    if task := tasks.suspect:
+        yield problem("task_suspected", name=task.name, count=task.lost_runs)
     if task := tasks.failed:
         sequel = "" if task.queue is None else " Its queue went on without it."
         if task.every_ms:

@@ -134,3 +134,19 @@ async def test_wait_for_health_shows_a_failed_timer_and_succeeds(project: Projec
         status, text = await project.run("status --wait 0")
     assert status == 0, "a failed timer must not stop the rollout of its fix"
     assert "ZeroDivisionError" in text
+
+
+async def test_commands_work_by_function_and_in_pages(project: Project) -> None:
+    reset()
+    project.edit({}, OFFICE)
+    async with project.node() as group:
+        assert await project.run("task pause send") == (0, "paused send\n")
+        first, second = [await post(group, "hello") for _ in range(2)]
+        _, page = await project.run("task list --function send --state paused --limit 1")
+        assert first in page
+        _, page = await project.run(f"task list {page.partition('continue with ')[2][:-2]}")
+        assert (first in page, second in page) == (False, True)
+        assert await project.run("task list --key ann") == (0, "no tasks match\n")
+        assert await project.run("task retry --function send") == (0, "retried 0 tasks\n")
+        assert await project.run("task cancel --function send") == (0, "cancelled 2 tasks\n")
+        assert await project.run("task resume send") == (0, "resumed send\n")

@@ -12,6 +12,7 @@ from mosaik import ConfigError, Network, Operator, blocking
 from mosaik.errors import PermissionDenied
 from mosaik.groups import TaskCounts
 from mosaik.groups.runtime import tasks
+from mosaik.groups.runtime.machine.task_reports import TaskFilter
 from mosaik.groups.status import build_report, problems
 from mosaik.machines import Counter
 from mosaik.machines.machine.replication import applied_tasks
@@ -115,7 +116,9 @@ async def test_cancel_of_all_failed_spares_a_task_that_was_retried_meanwhile(nod
     BROKEN.add("bad")
     id = await post(group, "bad")
     await until(lambda: counts(group).failed)
-    late = await (await tasks._current_tasks(group._running)).cancellations(None)
+    late = await (await tasks._current_tasks(group._running)).cancellations(
+        TaskFilter(state="failed")
+    )
     STUCK.add(BROKEN.pop())
     await group.retry_task(id)
     assert await tasks._execute(group._running, late) == 0
@@ -220,3 +223,38 @@ async def test_node_command_runs_tasks(tmp_path: Path) -> None:
             id = (await client.execute(Office.post("good"))).result
             while await client.query(Office.sent()) != [id]:
                 await asyncio.sleep(0.02)
+
+
+@pytest.mark.parametrize("is_remote", [False, True], ids=["member", "operator"])
+async def test_tasks_are_found_paused_retried_and_cancelled_by_function(
+    world: World, nodes: Nodes, is_remote: bool
+) -> None:
+    (node,) = await nodes.form(Swept())
+    group = node.group
+    BROKEN.add("bad")
+    failed = await post(group, "bad")
+    await until(lambda: counts(group).failed)
+    async with operator_of(world, nodes) as operator:
+        admin = operator if is_remote else group
+        assert [await admin.pause_tasks("send") for _ in range(2)] == [True, False]
+        ids = [await post(group, "good", "q") for _ in range(3)]
+        page = await admin.tasks(2, function="send", state="paused")
+        page += await admin.tasks(2, function="send", after=page[-1].cursor)
+        assert [each.id for each in page] == ids
+        (found,) = await admin.tasks(id=failed)
+        assert bool(found.error_frames) != is_remote
+        assert not await admin.tasks(key="absent")
+        assert "send is paused" in messages(group)["task_paused"]
+        send = counts(group).functions[0]
+        assert (send.name, send.waiting, send.failed, send.paused) == ("send", 3, 1, "operator")
+        assert sum(build_report(group._running).activity.task_durations["send"].counts) == 1
+        assert [await admin.retry_failed_tasks(name) for name in ("sweep", "send")] == [0, 1]
+        assert (await admin.cancel_failed_tasks("send"), await admin.cancel_tasks("send")) == (0, 4)
+        for call in admin.pause_tasks, admin.resume_tasks, admin.cancel_tasks:
+            with pytest.raises(ConfigError, match="send, sweep"):
+                await call("sned")
+        with pytest.raises(ConfigError, match="state must be one of"):
+            await admin.tasks(state="stuck")
+        last = await post(group, "good")
+        assert await admin.resume_tasks("send")
+        await until(lambda: [failed, last] == RUNS)

@@ -25,7 +25,7 @@ from mosaik.errors import ApplyError
 from mosaik.groups.runtime.machine.apply import Applier, ReplicaParts
 from mosaik.groups.runtime.machine.row_storage import Paging
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
-from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
+from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskHealth, TaskReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.context import ApplyContext
@@ -149,24 +149,28 @@ class Schedule(Protocol):
 class TaskAccess(Protocol):
     """The applied tasks, for an operator. Call a method before the next entry is applied.
 
-    An ``id`` of None stands for all failed tasks. Each command's result is the number of tasks concerned.
+    Each command's result is the number of tasks concerned.
     Where there is nothing to change, there is no command, so a group without tasks logs nothing new.
     """
 
-    def reports(self, *, failed: bool) -> Iterable[TaskReport]:
-        """Return all tasks or the failed ones, in the order of enqueueing."""
+    async def reports(self, wanted: TaskFilter, limit: int) -> list[TaskReport]:
+        """Return the first tasks that match, in the order of enqueueing."""
         ...
 
     def health(self) -> TaskHealth | None:
         """Sum the tasks up without reading them all. Return None if the machine has never had any."""
         ...
 
-    async def retries(self, id: str | None) -> list[object]:
+    async def retries(self, wanted: TaskFilter) -> list[object]:
         """Return the commands that retry failed tasks."""
         ...
 
-    async def cancellations(self, id: str | None) -> list[object]:
+    async def cancellations(self, wanted: TaskFilter) -> list[object]:
         """Return the commands that cancel tasks."""
+        ...
+
+    def pause(self, function: str, *, is_paused: bool) -> list[object]:
+        """Return the commands that pause or resume a function."""
         ...
 
     def release(self) -> list[object]:

@@ -1,8 +1,23 @@
 """What an operator sees of the tasks of a `Machine`."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
+
+TASK_STATES: Final = (
+    *("scheduled", "ready", "blocked", "suspect", "paused", "held", "unknown"),
+    *("running", "cancelling", "failed"),
+)
+
+
+class TaskFilter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Selects the tasks that match each field which is not None. See `Group.tasks`."""
+
+    function: str | None = None
+    state: str | None = None
+    key: str | None = None
+    id: str | None = None
+    after: int | None = None
 
 
 class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -16,6 +31,8 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
             * ``"scheduled"``: it waits for its delay, its retry or its period.
             * ``"ready"``: it is due, and waits for a free slot.
             * ``"blocked"``: an earlier task of its queue has not ended.
+            * ``"suspect"``: leaders vanished during its last runs, so it waits for a turn to run alone.
+            * ``"paused"``: its function waits for `Group.resume_tasks`.
             * ``"held"``: it waits for `Group.release_tasks`, or the reporting member is in safe mode.
             * ``"unknown"``: the reporting member's code lacks the function.
             * ``"running"``, or ``"cancelling"`` once the run was asked to stop.
@@ -33,6 +50,9 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
         error_index: The log index of the command that the task returned, if that has failed. Otherwise None.
         error_frames: The error's `RemoteTraceback.frames`. They are empty for an operator with a
             `Credential`, and if the tasks took more than 16 MiB at the time.
+        cron: Its calendar schedule and time zone, or an empty string.
+        has_returned: True if the function has done its work, and only its command is tried again.
+        cursor: Pass it as ``after`` to list the tasks that follow. None from a member of mosaik 0.11.
     """
 
     id: str
@@ -49,6 +69,30 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
     error_node: str = ""
     error_index: int | None = None
     error_frames: str = ""
+    cron: str = ""
+    has_returned: bool = False
+    cursor: int | None = None
+
+
+class TaskFunctionReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The tasks of one function.
+
+    Attributes:
+        name: The function's name.
+        waiting: See `TaskCounts`.
+        running: See `TaskCounts`.
+        failed: See `TaskCounts`.
+        overdue_seconds: The age of its oldest due task that is next in line, even if it is paused or held.
+        paused: Why none of them starts, or an empty string: ``"operator"``, ``"crashes"`` if one has killed
+            leaders, or ``"full"`` if there is no room to keep more of its failed commands.
+    """
+
+    name: str
+    waiting: int
+    running: int
+    failed: int
+    overdue_seconds: float
+    paused: str
 
 
 class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,9 +104,11 @@ class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):
         failed: The tasks that wait for an operator to retry or cancel them.
         held: True from a restore or a forced recovery until `Group.release_tasks`.
         overdue_seconds: The longest time for which a due task has been waiting for a slot, or directly behind
-            the running task of its queue. Held and unknown tasks are left out.
+            the running task of its queue. Paused, held and unknown tasks are left out.
         size: The bytes that count towards the limit.
         max_size: That limit, at which a command that enqueues a task fails.
+        functions: The same for up to 256 functions, the paused ones first. It is empty until the upgrade from
+            mosaik 0.11 is complete.
     """
 
     waiting: int
@@ -72,6 +118,7 @@ class TaskCounts(msgspec.Struct, frozen=True, kw_only=True):
     overdue_seconds: float
     size: int
     max_size: int
+    functions: tuple[TaskFunctionReport, ...] = ()
 
 
 class TaskHealth(NamedTuple):
@@ -87,3 +134,4 @@ class TaskHealth(NamedTuple):
     failed_periodic: TaskReport | None
     unknown: TaskReport | None
     overdue: TaskReport | None
+    suspect: TaskReport | None

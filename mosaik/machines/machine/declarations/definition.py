@@ -41,6 +41,7 @@ from mosaik.machines.machine.declarations.schedule import TIMER_COMMANDS
 from mosaik.machines.machine.declarations.state import Attribute, DeclaredState, StateDescriptor
 from mosaik.machines.machine.declarations.tasks import TaskMethod
 from mosaik.machines.machine.tasks.commands import TASK_COMMANDS
+from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.adapter import Calls
 from mosaik.schema.calls.compare import command_names, compare_calls
@@ -155,9 +156,13 @@ class Definition:
             table[method.call] = self._handler(method, f"{self._name}.{attribute}")
         self.tasks: Final = tasks
         self.task_handlers: Final[dict[type, Handler]] = {}
+        #: By a task's name, what passes an error and a call to its `on_failure`.
+        self.failure_handlers: Final[dict[str, Callable[[str, Any], Any]]] = {}
         for name, task in tasks.items():
             task.declare_for(cls)
             self.task_handlers[task.call] = self._handler(task, f"task {name}")
+            if (on_failure := task.options.on_failure) is not None:
+                self.failure_handlers[name] = _runner(task, task.arguments, on_failure)
         #: The calls that the log or the rows may hold.
         self._recorded: Final = self.commands | self.task_handlers
         self.command_type: Final = _union(
@@ -211,7 +216,7 @@ class Definition:
         may_convert = any(_converts_unknown_values(part) for _, part in parts)
         result_type = substituted(method.result, bindings)
         arguments = {name: substituted(of, bindings) for name, of in method.arguments.items()}
-        run = _runner(method, arguments)
+        run = _runner(method, arguments, method.function)
         return Handler(
             method,
             call_type,
@@ -309,11 +314,11 @@ class Definition:
         """Return the commands with the tags that they have while a record is in force."""
         return self.command_calls.tagged_like(record.version, dict(record.schema))
 
-    def periods(self, record: MachineRecord) -> dict[str, int | None]:
-        """Return the milliseconds of `every` for each task in a record, or None if this code lacks it."""
+    def periods(self, record: MachineRecord) -> dict[str, int | Cron | None]:
+        """Return the `TaskOptions.period` of each task in a record, or None if this code lacks it."""
         calls = sorted(command_names(dict(record.schema)))
         names = [each.removeprefix(TASK_PREFIX) for each in calls if each.startswith(TASK_PREFIX)]
-        own = {name: task.options.every_ms for name, task in self.tasks.items()}
+        own = {name: task.options.period for name, task in self.tasks.items()}
         return {name: own.get(name) for name in names}
 
     def query_schema(
@@ -477,13 +482,15 @@ def _union(types: list[Any]) -> Any:
     return reduce(lambda one, other: one | other, types) if types else _Nothing
 
 
-def _runner(method: Method, arguments: dict[str, Any]) -> Callable[[Any, Any], Any]:
-    """Return a function that runs a call on a machine."""
+def _runner(
+    method: Method, arguments: dict[str, Any], function: Callable[..., Any]
+) -> Callable[[Any, Any], Any]:
+    """Return what passes a machine and the arguments of a method's call to `function`."""
     if isinstance(method, BackfillMethod):
         return method.refuse_as_command
-    function, values_of = method.function, msgspec.structs.astuple
+    values_of = msgspec.structs.astuple
     sets = {name: cls for name, of in arguments.items() if (cls := stable_set_type(of))}
-    keywords = inspect.getfullargspec(inspect.unwrap(function)).kwonlyargs
+    keywords = inspect.getfullargspec(inspect.unwrap(method.function)).kwonlyargs
 
     def run_positional(machine: Any, call: Any) -> Any:
         return function(machine, *values_of(call))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable
 from functools import partial, update_wrapper
-from math import ceil
+from math import ceil, inf
 from typing import (
     Any,
     Concatenate,
@@ -29,7 +29,9 @@ from mosaik.machines.machine.declarations.annotations import scope_of_function
 from mosaik.machines.machine.declarations.methods import Method
 from mosaik.machines.machine.declarations.running import active_runner
 from mosaik.machines.machine.declarations.schedule import MAX_DELAY, check_key, retry_delay_ms
+from mosaik.machines.machine.tasks.cron import Cron, check_cron
 from mosaik.machines.machine.tasks.lifecycle import Cancel, Enqueue, new_id
+from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.primitives.entry import InternalCommand
 from mosaik.schema.calls.names import TASK_PREFIX
 from mosaik.state_machine.protocol.calls import Command
@@ -37,6 +39,7 @@ from mosaik.state_machine.protocol.calls import Command
 P = ParamSpec("P")
 R = TypeVar("R", bound=Command[Any] | Awaitable[Command[Any] | None] | None)
 
+_ATTEMPTS: Final = 10
 _MAX_CONCURRENCY: Final = 1000
 _MAX_NAME: Final = 100
 
@@ -44,22 +47,30 @@ _MAX_NAME: Final = 100
 class TaskOptions(NamedTuple):
     """The arguments of `task`. They are not recorded, so those of the leader's code apply."""
 
-    attempts: int
+    attempts: int | None
     timeout: float
     backoff_ms: int
     concurrency: int
-    every_ms: int
+    #: The milliseconds of `every`, the calendar schedule, or 0.
+    period: int | Cron
+    on_failure: Callable[..., Command[Any]] | None
 
-    def retry_ms(self, failures: int) -> int | None:
+    def retry_ms(self, failures: int, error: BaseException, *, is_periodic: bool) -> int | None:
         """Return the delay after so many failures, or None if the attempts are used up."""
-        return retry_delay_ms(failures, self.backoff_ms) if failures < self.attempts else None
+        if failures >= (self.attempts or (inf if is_periodic else _ATTEMPTS)):
+            return None
+        if isinstance(error, Retry):
+            return _milliseconds(error.after)
+        return retry_delay_ms(failures, self.backoff_ms)
 
 
 class TaskMethod(Method):
     """The function of a task. Its first parameter is the run, where a command has the machine."""
 
     def __init__(self, function: Any, name: str | None, options: TaskOptions) -> None:
-        _require_task_function(function, is_periodic=bool(options.every_ms))
+        _require_task_function(function, is_periodic=bool(options.period))
+        if options.on_failure is not None:
+            _require_failure_handler(function, options.on_failure)
         name = function.__name__ if name is None else name
         if type(name) is not str or not name.isidentifier() or len(name) > _MAX_NAME:
             raise ConfigError(f"a task's name must be that of a function, not {name!r:.120}")
@@ -93,6 +104,22 @@ def _require_task_function(function: Any, *, is_periodic: bool) -> None:
         raise ConfigError(f"task {name} must take `run: TaskRun` as its first argument")
     if is_periodic and any(each.default is each.empty for each in parameters[1:]):
         raise ConfigError(f"task {name} is periodic, so give its arguments defaults")
+
+
+def _require_failure_handler(function: Any, on_failure: Any) -> None:
+    parameters = [*inspect.signature(function).parameters.values()][1:]
+    by_name = {it.name: None for it in parameters if it.kind is it.KEYWORD_ONLY}
+    names = ", ".join(["error", *(it.name for it in parameters)])
+    refusal = ConfigError(
+        f"on_failure of task {function.__name__} must be a plain function of the error and the task's "
+        f"arguments that returns a command, as in `lambda {names}: Shop.failed(...)`"
+    )
+    if inspect.iscoroutinefunction(on_failure):
+        raise refusal
+    try:
+        inspect.signature(on_failure).bind("", *parameters[len(by_name) :], **by_name)
+    except (TypeError, ValueError):
+        raise refusal from None
 
 
 class TaskRequest(Generic[P]):
@@ -176,7 +203,7 @@ class Task(TaskRequest[P], Generic[P, R]):
         Args:
             after: The delay in seconds of log time, up to 1e10. Zero or less means none.
             key: A name of up to 1,024 characters, for `cancel`. The new task replaces one of this function
-                with the same key, unless that has started.
+                with the same key, if that has not started, has failed, or fails later.
             queue: A name of up to 1,024 characters. The tasks of a queue, whatever their functions, run one
                 at a time in the order of enqueueing. A delay or a retry holds up those behind it.
 
@@ -189,10 +216,10 @@ class Task(TaskRequest[P], Generic[P, R]):
         return TaskRequest(self._method, max(0, _milliseconds(delay)), key, queue)
 
     def cancel(self, key: str) -> None:
-        """From a command, cancel the tasks of this function with a key. Failed ones stay.
+        """From a command, cancel the tasks of this function with a key, including failed ones.
 
         A running task is asked to stop, and is not retried. If it returns a command all the same, that is
-        applied.
+        applied. So a task also stays if it has returned, and only its command has failed.
 
         Raises:
             ConfigError: No command is running, or its machine does not list the task.
@@ -244,22 +271,28 @@ def task(function: Callable[Concatenate[Any, P], R], /) -> Task[P, R]: ...
 def task(
     *,
     name: str | None = None,
-    attempts: int = 10,
+    attempts: int | None = None,
     timeout: Seconds = 60.0,
     backoff: Seconds = 1.0,
     concurrency: int | None = None,
     every: Seconds | None = None,
+    cron: str | None = None,
+    timezone: str | None = None,
+    on_failure: Callable[..., Command[Any]] | None = None,
 ) -> _TaskDecorator: ...
 def task(
     function: Any = None,
     /,
     *,
     name: str | None = None,
-    attempts: int = 10,
+    attempts: int | None = None,
     timeout: Seconds = 60.0,
     backoff: Seconds = 1.0,
     concurrency: int | None = None,
     every: Seconds | None = None,
+    cron: str | None = None,
+    timezone: str | None = None,
+    on_failure: Callable[..., Command[Any]] | None = None,
 ) -> Any:
     """Declare a function that a command enqueues, and that the leader runs after the commit.
 
@@ -275,20 +308,28 @@ def task(
         function: The function, when the decorator is used without arguments.
         name: The task's name in the log. By default it is the function's. Pass the old name when you
             rename a function that has pending tasks.
-        attempts: How many runs may raise or time out. A change of leader uses up none.
+        attempts: How many runs may raise or time out. A change of leader uses up none. By default it is
+            10, and a periodic task is retried until its next period.
         timeout: The seconds after which a run is cancelled, and counts as failed.
         backoff: The seconds before the first retry. The delay doubles, up to 5 minutes or this value.
+            Jitter adds up to a quarter. A run can choose its delay with `Retry`.
         concurrency: How many of these tasks may run at once, up to 1,000. By default it is 20, and 1 for a
             periodic task.
         every: The period in seconds, for a task that needs no `Task.enqueue`. It first runs one period after
             it was deployed, skips the periods that it has missed, and goes on after a failure.
+        cron: A calendar schedule in place of ``every``, with the five fields and the rules of Debian's cron,
+            such as ``"0 3 * * *"``. One run makes up for those that were missed.
+        timezone: The IANA name of the zone for ``cron``. By default it is UTC.
+        on_failure: Gets the last error as "Class: text" and then the task's arguments, and returns a command.
+            The entry that fails the task applies that, and ends the task. If the command fails, the task is
+            kept as failed. It is not used for a task that has returned or was cancelled.
 
     Raises:
         ConfigError: An option or the function's signature is invalid.
     """
     if concurrency is None:
-        concurrency = 20 if every is None else 1
-    if type(attempts) is not int or attempts < 1:
+        concurrency = 20 if every is None and cron is None else 1
+    if attempts is not None and (type(attempts) is not int or attempts < 1):
         raise ConfigError(f"attempts must be an integer from 1, not {attempts!r}")
     if type(concurrency) is not int or not 1 <= concurrency <= _MAX_CONCURRENCY:
         raise ConfigError(
@@ -296,13 +337,26 @@ def task(
         )
     duration = partial(seconds, least=0.001, most=MAX_DELAY)
     every_ms = 0 if every is None else _milliseconds(duration("every", every))
+    period = _calendar(cron, timezone, every_ms) or every_ms
     backoff_ms = _milliseconds(duration("backoff", backoff, least=0))
-    options = TaskOptions(attempts, duration("timeout", timeout), backoff_ms, concurrency, every_ms)
+    options = TaskOptions(
+        attempts, duration("timeout", timeout), backoff_ms, concurrency, period, on_failure
+    )
 
     def decorate(function: Any) -> Any:
         return Task[Any, Any](TaskMethod(function, name, options))
 
     return decorate if function is None else decorate(function)
+
+
+def _calendar(cron: str | None, timezone: str | None, every_ms: int) -> Cron | None:
+    if cron is None:
+        if timezone is not None:
+            raise ConfigError("timezone applies only to cron; pass cron= too, or remove it")
+        return None
+    if every_ms:
+        raise ConfigError("a task has one schedule; pass either every or cron")
+    return check_cron(cron, "UTC" if timezone is None else timezone)
 
 
 def _milliseconds(duration: float) -> int:

@@ -7,7 +7,7 @@ from mosaik.encoding.records import NEVER
 from mosaik.machines.machine.declarations.definition import Definition
 from mosaik.machines.machine.declarations.schedule import Timer, timers_and_sequels
 from mosaik.machines.machine.rows.store import Rows
-from mosaik.machines.machine.tasks.store import TaskStore
+from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
 from mosaik.schema.calls.members import narrowed_parts
@@ -71,6 +71,9 @@ def _held_calls(rows: Rows) -> Iterator[tuple[str, str, bytes]]:
     tasks = TaskStore(rows)
     for task in tasks.all():
         yield "task", task.id, tasks.call_of(task)
+        # Any other kept command may be waiting for this very record.
+        if task.has_returned and task.phase is Phase.FAILED:
+            yield "task", task.id, tasks.command_of(task)
 
 
 class _Removals:

@@ -142,12 +142,15 @@ class Preparation:
         return Transaction(self._final, access)
 
     def _prepare_tasks(self) -> None:
-        """Hold the tasks of a restored state, and add the periodic ones.
+        """Convert the tasks of mosaik 0.11, hold those of a restored state, and add the periodic ones.
 
         A command could add those too. But two clusters that have formed apart merge only if one has none.
         """
         rows, periods = self._rows, self._definition.periods(self._record)
         store, now_ms = TaskStore(rows), self._hooks.context.time_ms
+        uses_tasks = bool(periods) or has_had_tasks(rows)
+        if uses_tasks and is_typed(self._record) and not store.is_converted:
+            store.convert(self._budget.check)
         may_get_tasks = self._draft.follows_commands and bool(periods or self._definition.tasks)
         if ORIGIN in rows.heads and (has_had_tasks(rows) or may_get_tasks):
             lifecycle.hold(store, now_ms)

@@ -86,6 +86,7 @@ from mosaik.machines.machine.evaluation.preparation import (
 from mosaik.machines.machine.evaluation.recorded_defaults import read_defaults
 from mosaik.machines.machine.evaluation.row_check import RowCheck
 from mosaik.machines.machine.evaluation.settings import SettingsGuard
+from mosaik.machines.machine.evaluation.task_sequel import TaskEntry
 from mosaik.machines.machine.evaluation.transaction import Transaction, assigned_form
 from mosaik.machines.machine.evaluation.workspace import Workspace
 from mosaik.machines.machine.indexes.entries import scan
@@ -96,8 +97,7 @@ from mosaik.machines.machine.rows.store import DEFINE, DROP, VALUE, Change, Rows
 from mosaik.machines.machine.sweeps.backfills import new_backfill, visitor_of
 from mosaik.machines.machine.sweeps.slices import Pace, Slice
 from mosaik.machines.machine.sweeps.store import SweepKind, find_sweep
-from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
-from mosaik.machines.machine.tasks.store import TaskStore
+from mosaik.machines.machine.tasks.commands import TaskCommand
 from mosaik.machines.machine.views.access import Access, changed_by_query
 from mosaik.machines.machine.views.view import add_remedy, real
 from mosaik.primitives.machine_record import MachineRecord
@@ -379,7 +379,6 @@ class Runner:
     ) -> Evaluated:
         """Run a command, and advance the draft by its effects, which may take `room` bytes."""
         timer, sweep, fired, attempts = None, None, list[Change](), 0
-        tasks: TaskStore | None = None
         if type(command) is FireTimer:
             timer = first_timer(draft.rows)
             if timer is None or timer.key != command.key or timer.due_ms > context.time_ms:
@@ -393,11 +392,10 @@ class Runner:
             draft.rows.apply(changes := operator_changes(draft.rows, command, context.time_ms))
             return _succeeded(bool(changes), changes)
         elif isinstance(command, TaskCommand):
-            tasks = TaskStore(draft.rows)
-            count = command.apply(tasks, context.cursor.term, context.time_ms)
-            fired = tasks.changes
-            if not (count and isinstance(command, FinishRun) and command.command):
-                return _succeeded(count, fired)
+            command = TaskEntry(self.definition, draft.rows, command, context)
+            fired = command.changes
+            if not command.has_sequel:
+                return _succeeded(command.count, fired)
         transaction = self._begin(draft, context, budget, self._in_force)
         try:
             effects = self._evaluate(transaction, command, timer, context.version)
@@ -415,9 +413,9 @@ class Runner:
                 failures = TimerFailures(type(error).__name__, attempts + 1)
                 fired += draft.retry_timer(timer, failures, context.time_ms, sweep)
             site = self.site_of(error, context)
-            if tasks is not None and isinstance(command, FinishRun):
-                command.revert(tasks, error, site, context.time_ms)
-                fired = tasks.changes
+            if type(command) is TaskEntry:
+                command.revert(error, site)
+                fired = command.changes
             effects = CommandEffects(
                 CommandStatus.FAILED, self.results.encode(site.mark(_failure(error))), fired
             )
@@ -488,9 +486,9 @@ class Runner:
         has_caller = False
         if timer is not None:
             command = self.commands.read(timer.command)
-        elif type(command) is FinishRun and command.command:
+        elif type(command) is TaskEntry:
             transaction.ends_task = True
-            command = self.commands.admit(command.command, has_caller=False)
+            command = self.commands.admit(command.sequel(self.read_command), has_caller=False)
             if (required := self.definition.required_version(command)) > version:
                 raise AdditionNotInForce.of(f"it needs version {required}")
         else:

@@ -9,10 +9,13 @@ from functools import partial
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from mosaik._util.threads import LastingExecutor
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
+from mosaik.machines.machine.tasks.retry import with_jitter
 from mosaik.machines.machine.tasks.run import LiveRun
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.state_machine.protocol.calls import Command, describe_error
@@ -34,7 +37,7 @@ class Execution:
         self.task: Final = task
         self.method: Final = runner.definition.tasks[task.name]
         self._runner = runner
-        self._run = LiveRun(task.id, task.runs, group)
+        self._run = LiveRun(task.id, task.runs, group, task.scheduled_at)
         self._loop = asyncio.get_running_loop()
         self._coroutine: asyncio.Task[None] | None = None
         self.stopped: Final[asyncio.Future[FinishRun | FailRun]] = self._loop.create_future()
@@ -43,6 +46,10 @@ class Execution:
     def start(self) -> None:
         """Call the function in a copy of the current context. It does not raise."""
         runner = self._runner
+        if self.task.has_returned:
+            command = TaskStore(runner.rows).command_of(self.task)
+            self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
+            return
         try:
             arguments = runner.read_command(TaskStore(runner.rows).call_of(self.task))
             call = partial(
@@ -65,12 +72,24 @@ class Execution:
             self._coroutine.cancel()
         self._run.is_cancelled = True
 
-    def failure(self, error: BaseException, *, is_final: bool = False) -> FailRun:
+    def failure(
+        self, error: BaseException, *, is_final: bool = False, has_returned: bool = False
+    ) -> FailRun:
         """Record an error, and return the outcome for it."""
         self.error = error
-        retry_ms = None if is_final else self.method.options.retry_ms(self.task.failures + 1)
+        retry_ms = None if is_final else self._retry_ms(error)
         site = ErrorSite.of(error, self._runner.node_label(), None, is_restricted=False)
-        return FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms, site)
+        outcome = FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms, site)
+        if not TaskStore(self._runner.rows).is_converted:
+            return outcome
+        is_in_doubt = isinstance(error, TimeoutError)
+        return replace(outcome, is_in_doubt=is_in_doubt, has_returned=has_returned)
+
+    def _retry_ms(self, error: BaseException) -> int | None:
+        task, options = self.task, self.method.options
+        delay_ms = options.retry_ms(task.failures + 1, error, is_periodic=bool(task.period))
+        # A test's harness gets exact delays.
+        return with_jitter(delay_ms, task) if delay_ms and self._runner.is_replica else delay_ms
 
     def _call_in_thread(self, call: Callable[[], object]) -> None:
         try:
@@ -116,7 +135,7 @@ class Execution:
             command = None if result is None else self._encode(result)
         except Exception as error:  # noqa: BLE001 - the encoder of a registered type may raise anything
             # The work is done, so a retry would only repeat it.
-            self.stopped.set_result(self.failure(error, is_final=True))
+            self.stopped.set_result(self.failure(error, is_final=True, has_returned=True))
         else:
             self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
 

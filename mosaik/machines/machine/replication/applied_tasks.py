@@ -5,13 +5,21 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from mosaik.groups.runtime.machine.task_reports import TaskCounts, TaskHealth, TaskReport
+from mosaik.errors import ConfigError, VersionNotInForce
+from mosaik.groups.runtime.machine.task_reports import (
+    TaskCounts,
+    TaskFilter,
+    TaskFunctionReport,
+    TaskHealth,
+    TaskReport,
+)
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.rows.store import MAX_SCHEDULED_BYTES
 from mosaik.machines.machine.tasks.commands import (
     BATCH,
     BATCH_BYTES,
     CancelTasks,
+    PauseTasks,
     ReleaseTasks,
     RetryTasks,
 )
@@ -20,6 +28,7 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The most failed tasks, and the most running ones, that a status decodes. It is built on the event loop.
 _SAMPLE: Final = 100
+_MAX_FUNCTIONS: Final = 256
 
 
 class AppliedTasks:
@@ -31,9 +40,22 @@ class AppliedTasks:
         self._declared = runner.definition.tasks
         self._now_ms = now_ms
         self._is_held = is_safe_mode or self._store.is_held
+        self._paused = self._store.paused()
 
-    def reports(self, *, failed: bool) -> Iterator[TaskReport]:
-        return map(self._report, self._store.failed() if failed else self._store.all())
+    async def reports(self, wanted: TaskFilter, limit: int) -> list[TaskReport]:
+        found = islice(self._matching(TaskStore(self._rows.fork()), wanted), limit)
+        return await asyncio.to_thread(lambda: [*map(self._report, found)])
+
+    def _matching(self, store: TaskStore, wanted: TaskFilter) -> Iterator[TaskState]:
+        """Yield the tasks that a filter selects. It may read all, so use a fork and another thread."""
+        start = 0 if wanted.after is None else wanted.after + 1
+        tasks = store.failed() if wanted.state == "failed" and not start else store.all(start)
+        if wanted.id is not None:
+            tasks = filter(None, [store.find(wanted.id)])
+        for task in tasks:
+            is_named = wanted.function in (None, task.name) and wanted.key in (None, task.key)
+            if is_named and task.place >= start and wanted.state in (None, self._state(task)):
+                yield task
 
     def _report(self, task: TaskState) -> TaskReport:
         site = task.site or ErrorSite("")
@@ -52,6 +74,9 @@ class AppliedTasks:
             error_node=site.node,
             error_index=site.index,
             error_frames=site.frames,
+            cron=f"{task.cron.expression} {task.cron.timezone}" if task.cron else "",
+            has_returned=task.has_returned,
+            cursor=task.place,
         )
 
     def _state(self, task: TaskState) -> str:
@@ -61,6 +86,10 @@ class AppliedTasks:
             return "unknown"
         if self._is_held:
             return "held"
+        if task.name in self._paused:
+            return "paused"
+        if task.is_suspect:
+            return "suspect"
         if task.phase is Phase.BLOCKED:
             return "blocked"
         return "scheduled" if task.due_ms > self._now_ms else "ready"
@@ -71,7 +100,9 @@ class AppliedTasks:
             return None
         upcoming = sorted(self._next_in_line(), key=lambda it: it.due_ms)
         due = (it for it in upcoming if it.name in self._declared and it.due_ms < self._now_ms)
-        overdue = None if self._is_held else self._first(due)
+        overdue = (
+            None if self._is_held else self._first(it for it in due if it.name not in self._paused)
+        )
         running, failed = store.count_running(), store.count_failed()
         counts = TaskCounts(
             waiting=store.count - running - failed,
@@ -81,6 +112,7 @@ class AppliedTasks:
             overdue_seconds=0.0 if overdue is None else (self._now_ms - overdue.due_ms) / 1000,
             size=store.size,
             max_size=MAX_SCHEDULED_BYTES,
+            functions=tuple(self._functions(upcoming)) if store.is_converted else (),
         )
         return TaskHealth(
             counts,
@@ -88,7 +120,21 @@ class AppliedTasks:
             self._first(it for it in store.periodic() if it.error and it.phase is not Phase.FAILED),
             self._first(it for it in upcoming if it.name not in self._declared),
             overdue,
+            self._first(it for it in upcoming if self._state(it) == "suspect"),
         )
+
+    def _functions(self, upcoming: list[TaskState]) -> Iterator[TaskFunctionReport]:
+        store = self._store
+        due_ms = {task.name: task.due_ms for task in reversed(upcoming)}
+        for name in islice({**self._paused, **self._declared, **due_ms}, _MAX_FUNCTIONS):
+            yield TaskFunctionReport(
+                name=name,
+                waiting=store.count_waiting(name),
+                running=store.count_running(name),
+                failed=store.count_failed(name),
+                overdue_seconds=max(0, self._now_ms - due_ms.get(name, self._now_ms)) / 1000,
+                paused=self._paused[name].name.lower() if name in self._paused else "",
+            )
 
     def _next_in_line(self) -> Iterator[TaskState]:
         store = self._store
@@ -101,29 +147,48 @@ class AppliedTasks:
     def _first(self, tasks: Iterable[TaskState]) -> TaskReport | None:
         return next(map(self._report, tasks), None)
 
-    async def retries(self, id: str | None) -> list[object]:
-        return [RetryTasks(ids) for ids in await self._select(id)]
+    async def retries(self, wanted: TaskFilter) -> list[object]:
+        return [RetryTasks(ids) for ids in await self._select(wanted)]
 
-    async def cancellations(self, id: str | None) -> list[object]:
-        return [CancelTasks(ids, only_failed=id is None) for ids in await self._select(id)]
+    async def cancellations(self, wanted: TaskFilter) -> list[object]:
+        only_failed = wanted.state == "failed"
+        # From the end, so that no queue starts a task that a later entry would cancel.
+        return [CancelTasks(ids[::-1], only_failed) for ids in reversed(await self._select(wanted))]
+
+    def pause(self, function: str, *, is_paused: bool) -> list[object]:
+        if function not in self._paused and not self._store.count_waiting(function):
+            self._require_declared(function)
+        if is_paused and not self._store.is_converted:
+            raise VersionNotInForce(
+                "a pause needs mosaik 0.12 and this task on every member, and then `mosaik upgrade` if "
+                "auto_upgrade is off. Until then, safe mode holds all tasks"
+            )
+        return [] if is_paused == (function in self._paused) else [PauseTasks(function, is_paused)]
+
+    def _require_declared(self, function: str) -> None:
+        if function not in self._declared:
+            names = ", ".join(sorted(self._declared)) or "none"
+            raise ConfigError(f"the machine has no task {function!r}. Its tasks are: {names:.500}")
 
     def release(self) -> list[object]:
         return [ReleaseTasks()] if self._store.is_held else []
 
-    async def _select(self, id: str | None) -> list[list[str]]:
-        if id is not None:
-            return [] if self._store.find(id) is None else [[id]]
-        return await asyncio.to_thread(_failed_batches, TaskStore(self._rows.fork()))
+    async def _select(self, wanted: TaskFilter) -> list[list[str]]:
+        store = TaskStore(self._rows.fork())
+        batches = await asyncio.to_thread(_batches, store, self._matching(store, wanted))
+        if wanted.function is not None and not batches:
+            self._require_declared(wanted.function)
+        return batches
 
 
-def _failed_batches(store: TaskStore) -> list[list[str]]:
-    """Split the ids of the failed tasks so that no entry ends early."""
+def _batches(store: TaskStore, tasks: Iterable[TaskState]) -> list[list[str]]:
+    """Split the ids of tasks so that no entry ends early."""
     batches: list[list[str]] = []
     size = 0
-    for task in store.failed():
+    for task in tasks:
         if not batches or len(batches[-1]) == BATCH or size >= BATCH_BYTES:
             batches.append([])
             size = 0
         batches[-1].append(task.id)
-        size += len(store.call_of(task))
+        size += len(store.call_of(task)) + len(store.command_of(task))
     return batches

@@ -52,7 +52,7 @@ class _Schedule:
         rows, wanted = self._runner.rows.fork(), frozenset(commands)
         held = chain(
             ((name_in(timer.command), timer.key) for timer in timers_and_sequels(rows)),
-            ((TASK_PREFIX + it.name, it.id) for it in TaskStore(rows).all() if not it.every_ms),
+            ((TASK_PREFIX + it.name, it.id) for it in TaskStore(rows).all() if not it.period),
         )
         return await asyncio.to_thread(lambda: {name: key for name, key in held if name in wanted})
 

@@ -87,6 +87,8 @@ class Collection:
         self.is_indexed: Final = is_indexed
         self.count = 0
         self.length = 0
+        #: The calls of `put` and `delete` on this object.
+        self.writes = 0
         self.has_encoded_keys = self.has_encoded_values = False
         #: Marks the leaves that no fork shares.
         self._owner = object()
@@ -186,6 +188,7 @@ class Collection:
 
     def put(self, place: Any, key: Cell, value: Cell) -> Row | None:
         """Store a row, and return the one that it replaces."""
+        self.writes += 1
         number = bisect_right(self._bounds, place)
         leaf = self._leaves[number]
         if leaf.owner is not self._owner:
@@ -234,6 +237,7 @@ class Collection:
 
     def delete(self, place: Any) -> Row | None:
         """Remove and return the row at a place, if there is one."""
+        self.writes += 1
         number = bisect_right(self._bounds, place)
         leaf = self._leaves[number]
         at = bisect_right(leaf.places, place) - 1

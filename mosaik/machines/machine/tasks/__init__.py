@@ -3,6 +3,7 @@
 * `store` keeps the tasks as rows.
 * `lifecycle` decides what starts when, and what follows a run. It has the theory of operation.
 * `commands` has the log entries that start and end runs.
+* `cron` and `retry` compute due times.
 * `run` has what the function receives.
 
 The decorator is in `declarations.tasks`. `evaluation.task_execution` calls one function, and

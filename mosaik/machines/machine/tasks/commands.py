@@ -8,9 +8,11 @@ from typing import Final
 
 import msgspec
 
-from mosaik.errors import AdditionNotInForce
+from mosaik.errors import AdditionNotInForce, TimeLimitExceeded
+from mosaik.machines.machine.declarations.schedule import retry_delay_ms
 from mosaik.machines.machine.tasks import lifecycle
-from mosaik.machines.machine.tasks.store import Phase, TaskStore
+from mosaik.machines.machine.tasks.cron import Cron
+from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore
 from mosaik.primitives.entry import InternalCommand
 from mosaik.schema.calls.names import NAME_FIELD
 from mosaik.state_machine.protocol.calls import Command, describe_error
@@ -20,6 +22,9 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 BATCH: Final = 256
 #: `RetryTasks` stops at this many bytes of arguments.
 BATCH_BYTES: Final = 1 << 20
+#: The attempts and the first delay of a returned command that exceeds the time limit.
+_COMMAND_ATTEMPTS: Final = 10
+_COMMAND_BACKOFF_MS: Final = 1000
 
 
 class TaskCommand(
@@ -42,16 +47,19 @@ class AdoptTasks(TaskCommand, frozen=True, tag="@adopt_tasks"):
 
     term: int
     is_handover: bool
-    periods: dict[str, int]
+    periods: dict[str, int | Cron]
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if term != self.term:
             return 0
         lifecycle.set_periods(store, self.periods, now_ms)
+        lifecycle.note_company(store)
         orphans = [*islice((task for task in store.running() if task.term != term), BATCH)]
-        for task in orphans:
+        for count, task in enumerate(orphans, 1):
             is_free = self.is_handover and task.term == term - 1
             lifecycle.interrupt(store, task, now_ms, is_lost=not is_free)
+            if store.final_failure is not None:  # An entry has room for one `on_failure`.
+                return count
         return len(orphans)
 
 
@@ -84,28 +92,39 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
         return 1
 
     def revert(self, store: TaskStore, cause: BaseException, site: ErrorSite, now_ms: int) -> None:
-        """Take back `apply`, because the command has failed.
+        """Take back `apply`, because the command has failed, and keep the command.
 
         If it needs only the end of a rollout, the run stays, and its leader proposes the outcome again.
         """
         store.undo()
         task = store.find(self.id)
         assert task is not None
+        assert self.command is not None
+        task = lifecycle.keep_command(store, task, self.command)
         error = f"{describe_error(cause)} (in the command that the task returned)"
         if isinstance(cause, AdditionNotInForce) and task.phase is Phase.RUNNING:
             store.update(task, error=error, site=ErrorSite(site.node, site.index))
         else:
-            lifecycle.fail(store, task, error, site, None, now_ms)
+            failures = task.failures + 1
+            may_pass = isinstance(cause, TimeLimitExceeded) and failures < _COMMAND_ATTEMPTS
+            is_retried = task.has_returned and (may_pass or task.period)
+            retry_ms = retry_delay_ms(failures, _COMMAND_BACKOFF_MS) if is_retried else None
+            lifecycle.fail(store, task, error, site, retry_ms, now_ms)
 
 
-class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
-    """A run has raised or timed out. See `lifecycle.fail` for `retry_ms`."""
+class FailRun(TaskCommand, frozen=True, tag="@fail_task", omit_defaults=True):
+    """A run has raised or timed out. See `lifecycle.fail` for `retry_ms`.
+
+    The flags need converted rows. `has_returned` says that the work is done, but its result is no command.
+    """
 
     id: str
     run: int
     error: str
     retry_ms: int | None
     site: ErrorSite | None = None
+    is_in_doubt: bool = False
+    has_returned: bool = False
 
     def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
         if (task := lifecycle.find_run(store, self.id, self.run)) is None:
@@ -113,7 +132,10 @@ class FailRun(TaskCommand, frozen=True, tag="@fail_task"):
         if task.phase is Phase.CANCELLING:
             lifecycle.finish(store, task, now_ms)
         else:
+            task = msgspec.structs.replace(task, is_in_doubt=task.is_in_doubt or self.is_in_doubt)
             lifecycle.fail(store, task, self.error, self.site, self.retry_ms, now_ms)
+        if self.has_returned:
+            store.final_failure = None
         return 1
 
 
@@ -154,7 +176,7 @@ class RetryTasks(TaskCommand, frozen=True, tag="@retry_tasks"):
         count = size = 0
         for task in filter(None, map(store.find, self.ids)):
             if task.phase is Phase.FAILED and size < BATCH_BYTES:
-                size += len(store.call_of(task))
+                size += len(store.call_of(task)) + len(store.command_of(task))
                 lifecycle.retry(store, task, now_ms)
                 count += 1
         return count
@@ -167,6 +189,22 @@ class ReleaseTasks(TaskCommand, frozen=True, tag="@release_tasks"):
         was_held = store.is_held
         store.set_held(is_held=False)
         return int(was_held)
+
+
+class PauseTasks(TaskCommand, frozen=True, tag="@pause_tasks"):
+    """An operator pauses or resumes a function. The result is 1 if that is a change."""
+
+    function: str
+    is_paused: bool
+
+    def apply(self, store: TaskStore, term: int, now_ms: int) -> int:
+        if not store.is_converted or self.is_paused == (self.function in store.paused()):
+            return 0
+        if self.is_paused:
+            store.pause(self.function, Pause.OPERATOR)
+        else:
+            store.resume(self.function)
+        return 1
 
 
 TASK_COMMANDS: Final = tuple(TaskCommand.__subclasses__())

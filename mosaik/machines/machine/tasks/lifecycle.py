@@ -9,19 +9,22 @@ number of the run. The leader calls the function when it has applied that entry.
 process is counted.
 
 **An outcome names its run.** It counts only while the rows show that run. The entry that removes the task
-also holds the effects of the command that it returned, which is thus applied exactly once.
+also holds the effects of the command that it returned, which is thus applied exactly once. If that command
+fails, the rows keep it, and later runs propose it without calling the function. The entry that fails a task
+for good likewise holds the command of `on_failure`; see `evaluation.task_sequel`.
 
 **A new leader interrupts the runs of earlier terms**, which makes them due at once. After a transfer of the
 leadership that is free. Otherwise the run is *lost*. Lost runs are counted apart from failures, because most
 have nothing to do with the task. After two in a row, it is a *suspect*, as are the tasks that ran beside it.
-Suspects run one at a time and alone, so only the guilty one loses a third run, and is set aside as failed.
-Tasks that are no suspects wait for them only for a limited time, because any task may run for hours.
+Suspects run one at a time and alone, so only the guilty one loses a third run. It is set aside as failed, and
+its function is paused. Any task may run for hours, so nothing waits for a suspect beyond a limit. A third run
+that was not alone thus proves nothing. It gets a fourth, for which other such suspects wait longer.
 
 **A queue** has one task that is ready or running: the earliest. The others are blocked until it has finished
 or failed. **A periodic task** always has one occurrence, whose end enqueues the next with a new id.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 from uuid import uuid4
 
@@ -29,7 +32,15 @@ import msgspec
 
 from mosaik.errors import ConfigError
 from mosaik.machines.machine.rows.store import MAX_SCHEDULED_BYTES, Change, Rows
-from mosaik.machines.machine.tasks.store import SUSPECT_RUNS, Phase, TaskState, TaskStore
+from mosaik.machines.machine.tasks.cron import Cron
+from mosaik.machines.machine.tasks.store import (
+    SUSPECT_RUNS,
+    FinalFailure,
+    Pause,
+    Phase,
+    TaskState,
+    TaskStore,
+)
 from mosaik.schema.calls.names import NAME_FIELD, TASK_PREFIX
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
@@ -38,11 +49,14 @@ _SUSPECT_DELAY_MS: Final = 5000
 #: From its due time on, how long a suspect waits for other runs to end, and how long other tasks wait for it.
 _DRAIN_MS: Final = 10_000
 _ISOLATION_MS: Final = 20_000
+#: How long a suspect that has lost a third run waits for other suspects.
+_LAST_ISOLATION_MS: Final = 600_000
 #: The characters of an error that are kept, normally and while the tasks exceed their limit.
 MAX_ERROR: Final = 1000
 _MAX_ERROR_WHEN_FULL: Final = 60
 #: A larger backlog gets no further frames. In an outage, they would take the room of new tasks.
 _MAX_SIZE_FOR_FRAMES: Final = MAX_SCHEDULED_BYTES // 8
+_IN_DOUBT: Final = " (a run was cut short, so its effect may have happened)"
 _LOST: Final = (
     "RunLost: the leader vanished during {} runs in a row. The task may kill its process, or block "
     "the event loop"
@@ -85,10 +99,13 @@ def requested_changes(
         for request in requests:
             check()
             if request.key is not None:
-                _cancel_by_key(store, request.name, request.key, started=False)
+                _cancel_all(store, store.with_key(request.name, request.key, started=False))
+                _cancel_all(store, store.failed_with_key(request.name, request.key))
             if isinstance(request, Cancel):
-                _cancel_by_key(store, request.name, request.key, started=True)
+                _cancel_all(store, store.with_key(request.name, request.key, started=True))
+                _cancel_all(store, store.replaced_with_key(request.name, request.key))
             else:
+                _mark_replaced(store, request)
                 id, name, call, due_ms, key, queue = request
                 _append(
                     store, TaskState(id, 0, name, Phase.READY, due_ms, due_ms, key, queue), call
@@ -104,17 +121,26 @@ def requested_changes(
     return changes
 
 
-def _cancel_by_key(store: TaskStore, name: str, key: str, *, started: bool) -> None:
+def _cancel_all(store: TaskStore, tasks: list[TaskState]) -> None:
     # The last comes first, because the removal of a task changes its successor in a queue.
-    for task in reversed(store.with_key(name, key, started=started)):
-        cancel(store, task, task.due_ms)
+    for task in reversed(tasks):
+        if not task.has_returned:  # Otherwise it is too late, and the machine must learn of that.
+            cancel(store, task, task.due_ms)
 
 
-def _append(store: TaskStore, task: TaskState, call: bytes) -> None:
+def _mark_replaced(store: TaskStore, request: Enqueue) -> None:
+    if request.key is not None and store.is_converted:
+        for task in store.with_key(request.name, request.key, started=True):
+            store.update(task, is_replaced=True)
+
+
+def _append(store: TaskStore, task: TaskState, call: bytes) -> TaskState:
     """Add a task behind all others."""
     is_blocked = task.queue is not None and store.head_of(task.queue) is not None
     phase = Phase.BLOCKED if is_blocked else Phase.READY
-    store.add(msgspec.structs.replace(task, place=store.next_place, phase=phase), call)
+    task = msgspec.structs.replace(task, place=store.next_place, phase=phase)
+    store.add(task, call)
+    return task
 
 
 def _advance_queue(store: TaskStore, queue: str | None) -> None:
@@ -133,24 +159,32 @@ def next_start(
 
     `slots` says how many tasks of each name may run at once. Any other name waits.
     """
+    paused = store.paused()
 
-    def earliest(*, suspect: bool) -> TaskState | None:
-        ready = store.earliest_ready(suspect=suspect)
-        free = (it for it in ready if store.count_running(it.name) < slots.get(it.name, 0))
-        return min(free, key=lambda it: (it.due_ms, it.place), default=None)
+    def startable(*, suspect: bool) -> Iterator[TaskState]:
+        ready = (it for it in store.earliest_ready(suspect=suspect) if it.name not in paused)
+        return (it for it in ready if store.count_running(it.name) < slots.get(it.name, 0))
 
     if store.is_held:
         return None
     starts: list[tuple[int, TaskState]] = []
-    suspect = store.running_suspect() or earliest(suspect=True)
-    if suspect is not None and not suspect.is_running:
+    suspects = [*startable(suspect=True)]
+    suspect = store.running_suspect()
+    if suspect is None and suspects:
+        suspect = suspects[0]
         starts.append((suspect.due_ms + (_DRAIN_MS if store.count_running() else 0), suspect))
-    if (task := earliest(suspect=False)) is not None:
+    elif store.is_converted:
+        starts += [(it.due_ms + _patience_ms(it), it) for it in suspects]
+    if (task := next(startable(suspect=False), None)) is not None:
         start_ms = task.due_ms
         if suspect is not None and suspect.due_ms <= max(start_ms, now_ms):
             start_ms = max(start_ms, suspect.due_ms + _ISOLATION_MS)
         starts.append((start_ms, task))
     return min(starts, key=lambda each: each[0], default=None)
+
+
+def _patience_ms(suspect: TaskState) -> int:
+    return _ISOLATION_MS if suspect.lost_runs == SUSPECT_RUNS else _LAST_ISOLATION_MS
 
 
 def start_next(store: TaskStore, slots: Mapping[str, int], term: int, now_ms: int) -> bool:
@@ -161,7 +195,17 @@ def start_next(store: TaskStore, slots: Mapping[str, int], term: int, now_ms: in
     task = upcoming[1]
     # The suspects of one crash keep their common due time, and so share one period of isolation.
     since_ms = task.due_ms if task.is_suspect else now_ms
-    store.update(task, phase=Phase.RUNNING, due_ms=since_ms, runs=task.runs + 1, term=term)
+    other = store.running_suspect() if task.is_suspect else None
+    if other is not None and not other.has_company:
+        store.update(other, has_company=True)
+    store.update(
+        task,
+        phase=Phase.RUNNING,
+        due_ms=since_ms,
+        runs=task.runs + 1,
+        term=term,
+        has_company=other is not None,
+    )
     return True
 
 
@@ -180,8 +224,11 @@ def finish(
     """Remove a task. The next occurrence of a periodic one shows the `error`."""
     store.remove(task)
     _advance_queue(store, task.queue)
-    if task.every_ms:
-        _add_occurrence(store, task.name, task.every_ms, _next_period(task, now_ms), error, site)
+    if task.period:
+        # A calendar's instant that has passed during the run is made up for. So is one during a retry.
+        makes_up = task.is_running and (task.cron or task.failures)
+        due_ms = _next_period(task, task.due_ms if makes_up else now_ms)
+        _add_occurrence(store, task.name, task.period, due_ms, error, site)
 
 
 def fail(
@@ -196,35 +243,85 @@ def fail(
     error = error[: MAX_ERROR if store.size <= MAX_SCHEDULED_BYTES else _MAX_ERROR_WHEN_FULL]
     if site is not None and store.size > _MAX_SIZE_FOR_FRAMES:
         site = ErrorSite(site.node, site.index)
-    if task.every_ms and (retry_ms is None or now_ms + retry_ms >= _next_period(task, now_ms)):
+    if retry_ms is None or (task.period and now_ms + retry_ms >= _next_period(task, task.due_ms)):
+        _give_up(store, task, now_ms, error, site, failures=task.failures + 1, lost_runs=0)
+        return
+    store.update(
+        task,
+        phase=Phase.READY,
+        due_ms=now_ms + retry_ms,
+        failures=task.failures + 1,
+        lost_runs=0,
+        error=error,
+        site=site,
+    )
+
+
+def _give_up(
+    store: TaskStore,
+    task: TaskState,
+    now_ms: int,
+    error: str,
+    site: ErrorSite | None,
+    *,
+    failures: int,
+    lost_runs: int,
+) -> None:
+    """Set a task aside, unless it has a successor: its next period, or a later task with its key."""
+    if store.is_converted and not task.has_returned:
+        error += _IN_DOUBT if task.is_in_doubt else ""
+        failed = msgspec.structs.replace(task, error=error)
+        store.final_failure = FinalFailure(failed, store.call_of(task))
+    # Before the conversion, no pause can keep the next period from killing further leaders.
+    goes_on = task.period and (store.is_converted or not lost_runs)
+    if goes_on or (task.is_replaced and not task.has_returned):
         finish(store, task, now_ms, error, site)
         return
-    phase = Phase.FAILED if retry_ms is None else Phase.READY
-    due_ms = now_ms + (retry_ms or 0)
-    failures = task.failures + 1
     store.update(
-        task, phase=phase, due_ms=due_ms, failures=failures, lost_runs=0, error=error, site=site
+        task,
+        phase=Phase.FAILED,
+        due_ms=now_ms,
+        failures=failures,
+        lost_runs=lost_runs,
+        error=error,
+        site=site,
     )
     _advance_queue(store, task.queue)
+
+
+def keep_command(store: TaskStore, task: TaskState, command: bytes) -> TaskState:
+    """Store a returned command that could not be applied, so that the function is not called again."""
+    if task.has_returned or not store.is_converted:
+        return task
+    if store.size > 2 * MAX_SCHEDULED_BYTES:
+        store.pause(task.name, Pause.FULL)
+    return store.keep_command(task, command)
 
 
 def interrupt(store: TaskStore, task: TaskState, now_ms: int, *, is_lost: bool) -> None:
     """End a run whose leader is gone."""
     lost_runs = task.lost_runs + is_lost
+    task = msgspec.structs.replace(task, is_in_doubt=store.is_converted)
     if task.phase is Phase.CANCELLING:
         finish(store, task, now_ms)
     elif lost_runs < SUSPECT_RUNS:
         # It was first in line once, and must not wait behind a backlog now.
         store.update(task, phase=Phase.READY, due_ms=task.first_due_ms, lost_runs=lost_runs)
-    elif lost_runs == SUSPECT_RUNS:
+    elif not is_lost or lost_runs <= SUSPECT_RUNS + task.has_company:
         due_ms = now_ms + _SUSPECT_DELAY_MS
         store.update(task, phase=Phase.READY, due_ms=due_ms, lost_runs=lost_runs)
     else:
         error = _LOST.format(lost_runs)
-        store.update(
-            task, phase=Phase.FAILED, due_ms=now_ms, lost_runs=lost_runs, error=error, site=None
-        )
-        _advance_queue(store, task.queue)
+        _give_up(store, task, now_ms, error, None, failures=task.failures, lost_runs=lost_runs)
+        if store.is_converted:
+            store.pause(task.name, Pause.CRASHES)
+
+
+def note_company(store: TaskStore) -> None:
+    """Before runs are interrupted, record that another function has run beside a lone suspect."""
+    suspect = store.running_suspect() if store.is_converted else None
+    if suspect is not None and store.count_running() > store.count_running(suspect.name):
+        store.update(suspect, has_company=True)
 
 
 def cancel(store: TaskStore, task: TaskState, now_ms: int) -> None:
@@ -237,9 +334,13 @@ def cancel(store: TaskStore, task: TaskState, now_ms: int) -> None:
 
 def retry(store: TaskStore, task: TaskState, now_ms: int) -> None:
     """Give a failed task all its attempts again. It has left its queue, so it goes to the end."""
-    call = store.call_of(task)
+    call, command = store.call_of(task), store.command_of(task)
     store.remove(task)
-    _append(store, msgspec.structs.replace(task, due_ms=now_ms, failures=0, lost_runs=0), call)
+    task = _append(
+        store, msgspec.structs.replace(task, due_ms=now_ms, failures=0, lost_runs=0), call
+    )
+    if task.has_returned:
+        store.keep_command(task, command)
 
 
 def hold(store: TaskStore, now_ms: int) -> None:
@@ -252,41 +353,63 @@ def hold(store: TaskStore, now_ms: int) -> None:
 # -- periodic tasks ---------------------------------------------------------------------------------
 
 
-def changed_periods(store: TaskStore, periods: Mapping[str, int | None]) -> dict[str, int]:
+def changed_periods(
+    store: TaskStore, periods: Mapping[str, int | Cron | None]
+) -> dict[str, int | Cron]:
     """Return the periods that the rows lack. It is 0 for a task that is no longer periodic.
 
     `periods` has every task in force, with None for one that the leader's code lacks.
     """
-    stored = {task.name: task.every_ms for task in store.periodic()}
+    stored = {task.name: task.period for task in store.periodic()}
     wanted = {name: periods.get(name, 0) for name in (*stored, *periods)}
+    if not store.is_converted:
+        wanted = {name: it for name, it in wanted.items() if not isinstance(it, Cron)}
     return {name: it for name, it in wanted.items() if it is not None and it != stored.get(name, 0)}
 
 
-def set_periods(store: TaskStore, periods: Mapping[str, int], now_ms: int) -> None:
+def set_periods(store: TaskStore, periods: Mapping[str, int | Cron], now_ms: int) -> None:
     """Apply a result of `changed_periods`."""
     occurrences = {task.name: task for task in store.periodic()}
-    for name, every_ms in periods.items():
+    for name, period in periods.items():
         task = occurrences.get(name)
-        if task is not None and task.runs:
-            store.update(task, every_ms=every_ms)
+        every_ms, cron = _split(period)
+        if task is not None and (task.runs or (cron and task.due_ms <= now_ms)):
+            store.update(task, every_ms=every_ms, cron=cron)
             continue
         if task is not None:
             store.remove(task)
-        if every_ms:
-            previous_ms = now_ms if task is None else task.first_due_ms - task.every_ms
+        if period:
+            previous_ms = task.first_due_ms - task.every_ms if task and task.every_ms else now_ms
+            due_ms = cron.next_after(now_ms) if cron else previous_ms + every_ms
             error, site = (task.error, task.site) if task else ("", None)
-            _add_occurrence(store, name, every_ms, previous_ms + every_ms, error, site)
+            _add_occurrence(store, name, period, due_ms, error, site)
+
+
+def _split(period: int | Cron) -> tuple[int, Cron | None]:
+    return (0, period) if isinstance(period, Cron) else (period, None)
 
 
 def _next_period(task: TaskState, now_ms: int) -> int:
+    if task.cron is not None:
+        return task.cron.next_after(max(now_ms, task.first_due_ms))
     missed = max(0, now_ms - task.first_due_ms) // task.every_ms
     return task.first_due_ms + (missed + 1) * task.every_ms
 
 
 def _add_occurrence(
-    store: TaskStore, name: str, every_ms: int, due_ms: int, error: str, site: ErrorSite | None
+    store: TaskStore, name: str, period: int | Cron, due_ms: int, error: str, site: ErrorSite | None
 ) -> None:
+    every_ms, cron = _split(period)
     task = TaskState(
-        new_id(), 0, name, Phase.READY, due_ms, due_ms, every_ms=every_ms, error=error, site=site
+        new_id(),
+        0,
+        name,
+        Phase.READY,
+        due_ms,
+        due_ms,
+        every_ms=every_ms,
+        cron=cron,
+        error=error,
+        site=site,
     )
     _append(store, task, msgspec.msgpack.encode({NAME_FIELD: TASK_PREFIX + name}))

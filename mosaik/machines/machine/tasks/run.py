@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
 from threading import get_native_id
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -29,19 +30,29 @@ class TaskRun:
         id: See the attribute.
         attempt: See the attribute.
         group: What `group` returns, such as a mock.
+        scheduled_at: See the attribute. By default it is now.
 
     Attributes:
         id: The task's id, a UUID. It is the same in every run, also after a restore, and no other task
             has it. Give it to the receiver as an idempotency key. Each period of a periodic task has its own.
         attempt: The number of this run, from 1. It also counts the runs that a change of leader has
             interrupted, so it can exceed ``attempts``.
+        scheduled_at: The instant that the task is for, which is when it was first due. It is the same in
+            every run. Its zone is that of ``cron``, or UTC. A run that makes up for several has the earliest.
         is_cancelled: True once the run should stop: it was cancelled or has timed out, or this node no
             longer leads. A coroutine also gets `asyncio.CancelledError`. A plain function has only this.
     """
 
-    def __init__(self, id: str = "test", attempt: int = 1, group: Any = None) -> None:
+    def __init__(
+        self,
+        id: str = "test",
+        attempt: int = 1,
+        group: Any = None,
+        scheduled_at: datetime | None = None,
+    ) -> None:
         self.id: Final = id
         self.attempt: Final = attempt
+        self.scheduled_at: Final = scheduled_at or datetime.now(UTC)
         self.is_cancelled = False
         self._group = group
 
@@ -64,8 +75,8 @@ class TaskRun:
 class LiveRun(TaskRun):
     """A run whose group lives on the running event loop, and may be used by any thread."""
 
-    def __init__(self, id: str, attempt: int, group: Any) -> None:
-        super().__init__(id, attempt, group)
+    def __init__(self, id: str, attempt: int, group: Any, scheduled_at: datetime) -> None:
+        super().__init__(id, attempt, group, scheduled_at)
         self._loop = asyncio.get_running_loop()
         self._loop_thread = get_native_id()
 

@@ -3,11 +3,19 @@
 Three collections hold them. One has the state of each task in the order of enqueueing, and finds it by id.
 One has the encoded calls, so that a change of state does not log the arguments again. The third is an index,
 whose places are a function of the states; see `_index_rows`.
+
+mosaik 0.12 has extended the format by the fields of `TaskState` from `cron` on, three parts of the index, and
+collections for kept commands and paused functions. A leader of 0.11 would maintain none of that. So nothing
+uses it before `TaskStore.convert`, which comes with the first record that 0.11 refuses.
 """
 
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+from weakref import ref
+from zoneinfo import ZoneInfo
 
 import msgspec
 
@@ -23,12 +31,16 @@ from mosaik.machines.machine.rows.store import (
     Change,
     Rows,
 )
+from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
 STATES: Final = "@tasks"
 CALLS: Final = "@task_calls"
 _INDEX: Final = "@task_index"
 _HELD: Final = "@tasks_held"
+_FORMAT: Final = "@task_format"
+_COMMANDS: Final = "@task_commands"
+_PAUSED: Final = "@tasks_paused"
 #: What a task counts for besides its cells.
 _OVERHEAD: Final = 256
 _NO_ROWS: Final = Collection(is_indexed=True)
@@ -43,10 +55,15 @@ _PERIODIC: Final = b"p"
 _QUEUED: Final = b"q"
 _KEY_UNSTARTED: Final = b"k"
 _KEY_STARTED: Final = b"K"
+_KEY_REPLACED: Final = b"S"
+_NAME_FAILED: Final = b"F"
+_NAME_BLOCKED: Final = b"b"
 #: No UTF-8 text has this byte, so it ends one in a place.
 _END_OF_TEXT: Final = b"\xfe"
 #: It is above whatever may follow a prefix.
 _BEYOND: Final = b"\xff"
+#: The due time and the place, which follow the name of a ready task.
+_ORDER_BYTES: Final = 16
 
 #: A task whose last so many runs were lost is suspected of killing its process.
 SUSPECT_RUNS: Final = 2
@@ -65,6 +82,16 @@ class Phase(IntEnum):
     FAILED = 4
 
 
+class Pause(IntEnum):
+    """Why no task of a function starts. The numbers are part of the log format."""
+
+    OPERATOR = 0
+    #: One of its tasks has killed the leaders that ran it.
+    CRASHES = 1
+    #: The commands that it returns fail, and there is no room to keep more.
+    FULL = 2
+
+
 class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One task without its arguments. Times are log times.
 
@@ -79,6 +106,11 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         lost_runs: The consecutive runs whose leader vanished.
         error: The last error, as "Class: text".
         site: Where that was raised.
+        cron: The calendar schedule, in place of a period.
+        has_returned: The function has done its work. A further run only proposes the kept command.
+        is_replaced: A later task has got its key, so it is not kept if it fails.
+        is_in_doubt: A run has timed out or was interrupted, and may have had its effect.
+        has_company: It is a suspect, and its last run was not alone.
     """
 
     id: str
@@ -96,6 +128,21 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     lost_runs: int = 0
     error: str = ""
     site: ErrorSite | None = None
+    cron: Cron | None = None
+    has_returned: bool = False
+    is_replaced: bool = False
+    is_in_doubt: bool = False
+    has_company: bool = False
+
+    @property
+    def period(self) -> int | Cron:
+        """The schedule of a periodic task, or 0."""
+        return self.cron or self.every_ms
+
+    @property
+    def scheduled_at(self) -> datetime:
+        zone = UTC if self.cron is None else ZoneInfo(self.cron.timezone)
+        return datetime.fromtimestamp(self.first_due_ms / 1000, zone)
 
     @property
     def is_running(self) -> bool:
@@ -106,6 +153,13 @@ class TaskState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.lost_runs >= SUSPECT_RUNS
 
 
+class FinalFailure(NamedTuple):
+    """A task whose function gets no further run, with its last error and its encoded call."""
+
+    task: TaskState
+    call: bytes
+
+
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(TaskState).decode
 
@@ -114,12 +168,12 @@ def _text(text: str) -> bytes:
     return text.encode() + _END_OF_TEXT
 
 
-def _index_rows(task: TaskState | None) -> dict[bytes, int]:
+def _index_rows(task: TaskState | None, *, is_converted: bool) -> dict[bytes, int]:
     """Return a task's places in the index, with the values there. Their key is its id."""
     if task is None:
         return {}
     name = _text(task.name)
-    prefixes: dict[bytes, int] = {_PERIODIC: 0} if task.every_ms else {}
+    prefixes: dict[bytes, int] = {_PERIODIC: 0} if task.period else {}
     if task.phase is Phase.READY:
         part = _SUSPECT_READY if task.is_suspect else _READY
         prefixes[part + name + task.due_ms.to_bytes(8)] = 0
@@ -127,6 +181,11 @@ def _index_rows(task: TaskState | None) -> dict[bytes, int]:
         prefixes[_RUNNING + name] = task.runs if task.phase is Phase.RUNNING else -task.runs
         if task.is_suspect:
             prefixes[_SUSPECT_RUNNING] = 0
+    elif is_converted and task.phase is Phase.BLOCKED:
+        prefixes[_NAME_BLOCKED + name] = 0
+    elif is_converted:
+        key = b"\0" if task.key is None else b"\1" + _text(task.key)
+        prefixes[_NAME_FAILED + name + key] = 0
     if task.phase is Phase.FAILED:
         prefixes[_FAILED] = 0
     else:
@@ -134,6 +193,7 @@ def _index_rows(task: TaskState | None) -> dict[bytes, int]:
             prefixes[_QUEUED + _text(task.queue)] = 0
         if task.key is not None:
             part = _KEY_STARTED if task.runs else _KEY_UNSTARTED
+            part = _KEY_REPLACED if task.is_replaced else part
             prefixes[part + name + _text(task.key)] = 0
     return {prefix + task.place.to_bytes(8): value for prefix, value in prefixes.items()}
 
@@ -143,16 +203,24 @@ def has_had_tasks(rows: Rows) -> bool:
     return STATES in rows.heads
 
 
+def change_stamp(rows: Rows) -> object:
+    """Return a value that stays equal only while no task, pause or hold changes. It reads no row."""
+    states = rows.collections.get(STATES, _NO_ROWS)
+    paused = rows.collections.get(_PAUSED, _NO_ROWS)
+    return ref(states), states.writes, paused.writes, _HELD in rows.heads
+
+
 class TaskStore:
     """Reads and writes the tasks in some rows. Write nothing while an iterator is in use.
 
-    A write takes effect at once, and is added to `changes`.
+    A write takes effect at once, and is added to `changes`. `final_failure` is set by `lifecycle`.
     """
 
     def __init__(self, rows: Rows) -> None:
         self._rows: Final = rows
         self.changes: list[Change] = []
         self._reversals: list[Change] = []
+        self.final_failure: FinalFailure | None = None
 
     def _collection(self, name: str) -> Collection:
         return self._rows.collections.get(name, _NO_ROWS)
@@ -165,11 +233,23 @@ class TaskStore:
     def size(self) -> int:
         """The bytes that count towards the limit."""
         cells = self._collection(STATES).length + self._collection(CALLS).length
-        return cells + _OVERHEAD * self.count
+        return cells + self._collection(_COMMANDS).length + _OVERHEAD * self.count
 
     @property
     def is_held(self) -> bool:
         return _HELD in self._rows.heads
+
+    @property
+    def is_converted(self) -> bool:
+        """True if the format of mosaik 0.12 may be used."""
+        return _FORMAT in self._rows.heads
+
+    def paused(self) -> dict[str, Pause]:
+        """Return the paused functions by name."""
+        paused: dict[str, Pause] = {}
+        for _, names, reasons in self._collection(_PAUSED).scan():
+            paused.update(zip(names, map(Pause, reasons), strict=True))
+        return paused
 
     @property
     def next_place(self) -> int:
@@ -186,9 +266,14 @@ class TaskStore:
         row: Any = self._collection(CALLS).get(task.place)
         return bytes(row[1])
 
-    def all(self) -> Iterator[TaskState]:
-        """Yield the tasks in the order of enqueueing."""
-        for _, _, states in self._collection(STATES).scan():
+    def command_of(self, task: TaskState) -> bytes:
+        """Return the command that a task `has_returned`, or no bytes."""
+        row: Any = self._collection(_COMMANDS).get(task.place)
+        return b"" if row is None else bytes(row[1])
+
+    def all(self, start: int = 0) -> Iterator[TaskState]:
+        """Yield the tasks in the order of enqueueing, from a place on."""
+        for _, _, states in self._collection(STATES).scan(start):
             yield from map(_decode, states)
 
     # -- the index ----------------------------------------------------------------------------------
@@ -204,11 +289,21 @@ class TaskStore:
         return self._collection(_INDEX).count_between(prefix, prefix + _BEYOND)
 
     def earliest_ready(self, *, suspect: bool) -> Iterator[TaskState]:
-        """Yield, for each name, the ready task that is due first among the suspects or the others."""
+        """Yield each name's first ready task among the suspects or the others, in the order of due times."""
         part, start = _SUSPECT_READY if suspect else _READY, b""
-        while (task := next(self._under(part, start), None)) is not None:
-            yield task
-            start = _text(task.name) + _BEYOND
+        firsts: list[tuple[bytes, str]] = []
+        while columns := next(self._scan(part, start), None):
+            places, ids, _ = columns
+            at = 0
+            while at < len(places):
+                start = places[at][1:-_ORDER_BYTES] + _BEYOND
+                firsts.append((places[at][-_ORDER_BYTES:], ids[at]))
+                at = bisect_left(places, part + start, at)
+        return filter(None, (self.find(id) for _, id in sorted(firsts)))
+
+    def count_waiting(self, name: str) -> int:
+        parts = _READY, _SUSPECT_READY, _NAME_BLOCKED
+        return sum(self._count_under(part + _text(name)) for part in parts)
 
     def running(self) -> Iterator[TaskState]:
         return self._under(_RUNNING)
@@ -229,8 +324,8 @@ class TaskStore:
     def failed(self) -> Iterator[TaskState]:
         return self._under(_FAILED)
 
-    def count_failed(self) -> int:
-        return self._count_under(_FAILED)
+    def count_failed(self, name: str | None = None) -> int:
+        return self._count_under(_FAILED if name is None else _NAME_FAILED + _text(name))
 
     def periodic(self) -> Iterator[TaskState]:
         return self._under(_PERIODIC)
@@ -242,11 +337,29 @@ class TaskStore:
         return next(self.in_queue(queue), None)
 
     def with_key(self, name: str, key: str, *, started: bool) -> list[TaskState]:
-        """Return the tasks with a key that have had a run, or those that have not. None has failed."""
+        """Return the tasks with a key that have had a run, or the others. None is failed or replaced."""
         part = _KEY_STARTED if started else _KEY_UNSTARTED
         return [*self._under(part + _text(name) + _text(key))]
 
+    def replaced_with_key(self, name: str, key: str) -> list[TaskState]:
+        return [*self._under(_KEY_REPLACED + _text(name) + _text(key))]
+
+    def failed_with_key(self, name: str, key: str) -> list[TaskState]:
+        return [*self._under(_NAME_FAILED + _text(name) + b"\1" + _text(key))]
+
     # -- writes -------------------------------------------------------------------------------------
+
+    def convert(self, check: Callable[[], None]) -> None:
+        """Go over to the format of mosaik 0.12. `check` is called for each task, and may raise."""
+        self._change_head((DEFINE, _FORMAT, VALUE, 2), (DROP, _FORMAT))
+        for name in _COMMANDS, _PAUSED:
+            self._change_head((DEFINE, name, SORTED, None), (DROP, name))
+        for task in self.all():  # Only the index changes.
+            check()
+            if task.phase in (Phase.BLOCKED, Phase.FAILED):
+                old = _index_rows(task, is_converted=False)
+                for place, value in _index_rows(task, is_converted=True).items() - old.items():
+                    self._put(_INDEX, place, task.id, value)
 
     def add(self, task: TaskState, call: bytes) -> None:
         if not has_had_tasks(self._rows):
@@ -263,7 +376,20 @@ class TaskStore:
         self._reindex(task.id, task, new)
         return new
 
+    def keep_command(self, task: TaskState, command: bytes) -> TaskState:
+        """Store the command that a task has returned. Its failures are counted anew."""
+        self._put(_COMMANDS, task.place, None, command)
+        return self.update(task, has_returned=True, failures=0)
+
+    def pause(self, name: str, reason: Pause) -> None:
+        self._put(_PAUSED, name.encode(), name, int(reason))
+
+    def resume(self, name: str) -> None:
+        self._delete(_PAUSED, name.encode())
+
     def remove(self, task: TaskState) -> None:
+        if task.has_returned:
+            self._delete(_COMMANDS, task.place)
         self._delete(CALLS, task.place)
         self._delete(STATES, task.place)
         self._reindex(task.id, task, None)
@@ -284,7 +410,8 @@ class TaskStore:
         return changes
 
     def _reindex(self, id: str, old: TaskState | None, new: TaskState | None) -> None:
-        before, after = _index_rows(old), _index_rows(new)
+        before = _index_rows(old, is_converted=self.is_converted)
+        after = _index_rows(new, is_converted=self.is_converted)
         for place in before:
             if place not in after:
                 self._delete(_INDEX, place)

@@ -20,9 +20,11 @@ from mosaik.machines.machine.tasks.commands import (
     CancelTasks,
     FailRun,
     FinishRun,
+    PauseTasks,
     RetryTasks,
     StartTasks,
 )
+from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore
 from tests.machines.machine.tasks.support import Office
 from tests.planting import Change, edits, returns, skips
@@ -31,8 +33,8 @@ from tests.planting import Change, edits, returns, skips
 class Log:
     """A leader's draft and the applied state, which must stay equal."""
 
-    def __init__(self) -> None:
-        self.machine = Office()
+    def __init__(self, machine: type[Office] = Office, *, is_converted: bool = True) -> None:
+        self.machine = machine()
         runner = runner_of(self.machine)
         assert runner is not None
         self.runner = runner
@@ -40,6 +42,12 @@ class Log:
         self.time_ms = 0
         self.draft = runner.fork()
         runner.join(self._context, Budget)
+        if is_converted:
+            self.convert()
+
+    def convert(self) -> None:
+        for rows in self.draft.rows, self.runner.rows:
+            TaskStore(rows).convert(Budget().check)
 
     def _context(self) -> ApplyContext:
         return ApplyContext(Cursor(self.term, 1), self.time_ms, bytes(32))
@@ -72,7 +80,7 @@ class Log:
     def fail(self, label: str, retry_ms: int | None) -> None:
         self.append(FailRun(self.tasks[label].id, self.tasks[label].runs, "OSError: x", retry_ms))
 
-    def elect(self, *, is_handover: bool = False, **periods: int) -> None:
+    def elect(self, *, is_handover: bool = False, **periods: int | Cron) -> None:
         self.term += 1
         self.append(AdoptTasks(self.term, is_handover, periods))
 
@@ -142,6 +150,7 @@ def handover_is_free(log: Log) -> None:
 def only_the_task_that_kills_leaders_is_set_aside(log: Log) -> None:
     log.append(Office.add_all(["before", "killer", "behind"]))
     for _ in range(10):
+        log.append(PauseTasks("job", is_paused=False))
         if "killer" in (running := log.start(after=5)):
             log.elect()
         elif running:
@@ -271,7 +280,7 @@ RULES: Final[dict[Callable[[Log], None], Change]] = {
     only_the_task_that_kills_leaders_is_set_aside: returns(TaskState.is_suspect, False),
     suspect_holds_up_other_tasks_for_a_limited_time: returns(TaskStore.running_suspect, None),
     suspects_of_one_crash_share_their_period_of_isolation: edits(
-        lifecycle.start_next, "task.is_suspect", "False"
+        lifecycle.start_next, "task.is_suspect else now_ms", "False else now_ms"
     ),
     full_backlog_takes_the_successors_of_its_tasks: edits(
         lifecycle.requested_changes, "2 if", "1 if"
@@ -315,25 +324,32 @@ def take_random_step(log: Log, rng: random.Random, label: str) -> None:
         lambda: log.append(Office.drop("a")),
         lambda: log.append(CancelTasks([log.tasks[other].id])),
         lambda: log.append(RetryTasks([it.id for it in log.tasks.values()])),
+        lambda: log.append(PauseTasks("job", rng.random() < 0.1)),
         lambda: log.elect(tick=rng.choice([1000, 9000])),
     ]
-    rng.choices(steps, [4, 4, 4, 3, 1, 1, 1, 2])[0]()
+    rng.choices(steps, [4, 4, 4, 3, 1, 1, 1, 1, 2])[0]()
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("seed", range(10))
 def test_index_and_queues_match_the_states_after_random_steps(seed: int) -> None:
-    log, rng = Log(), random.Random(seed)
+    log, rng = Log(is_converted=False), random.Random(seed)
     log.elect(tick=5000)
     for step in range(300):
+        if step == 100:
+            log.convert()
         take_random_step(log, rng, str(step))
         store, rebuilt = TaskStore(log.runner.rows), Rows()
+        if step >= 100:
+            TaskStore(rebuilt).convert(Budget().check)
         queues: set[str | None] = set()
         for task in store.all():
             TaskStore(rebuilt).add(task, store.call_of(task))
             if task.phase is not Phase.FAILED:
                 assert (task.phase is Phase.BLOCKED) == (task.queue in queues - {None})
                 queues.add(task.queue)
+        for name, reason in store.paused().items():
+            TaskStore(rebuilt).pause(name, reason)
         assert {*rebuilt.snapshot()} <= {*log.runner.rows.snapshot()}
         assert len([*store.periodic()]) == 1
         assert store.count_running("job") <= 3

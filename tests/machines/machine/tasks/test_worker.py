@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pytest
 
-from mosaik import TaskRun, command
+from mosaik import Retry, TaskRun, command
 from mosaik.consensus.raft import transfer
 from mosaik.errors import AdditionNotInForce
 from mosaik.groups.bonds.quiescence import Quiescence
@@ -186,6 +186,30 @@ async def test_cancelled_coroutine_stops_and_frees_its_queue(nodes: Nodes) -> No
     await node.group.execute_many([Office.add("next", queue="q"), Office.drop("k")])
     await until(lambda: not tasks_of(node))
     assert SCRIPT.labels == ["endless", "next"]
+
+
+async def test_waiting_task_is_not_read_for_other_commands(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (node,) = await nodes.form(Office())
+    await node.group.execute(Office.add("a", after=1e6))
+    await node.group.execute(Office.done("first"))
+    reads: list[str] = []
+    monkeypatch.setattr(TaskStore, "find", lambda _, id: reads.append(id))
+    await node.group.execute(Office.done("second"))
+    assert (await node.group.query(Office.listed()), reads) == (["first", "second"], [])
+
+
+async def test_retries_are_spread_and_never_earlier_than_asked(nodes: Nodes) -> None:
+    def throttle(_: TaskRun) -> None:
+        raise Retry(after=1e6)
+
+    (node,) = await nodes.form(Office())
+    SCRIPT.bodies["a"] = throttle
+    await node.group.execute(Office.add_all(["a"] * 20))
+    await until(lambda: all(it.failures for it in tasks_of(node)))
+    shares = sorted((it.due_ms - it.first_due_ms) / 1e9 for it in tasks_of(node))
+    assert 1 <= shares[0] < shares[-1] - 0.02 < 1.24
 
 
 async def test_task_can_neither_exit_nor_close_the_group(nodes: Nodes) -> None:

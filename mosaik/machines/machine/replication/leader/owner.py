@@ -21,7 +21,7 @@ from mosaik.machines.machine.replication.leader.evaluator import Evaluator, Prop
 from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.sweeps.store import find_sweep
-from mosaik.machines.machine.tasks.commands import FinishRun
+from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.calls import name_of
 
@@ -164,6 +164,8 @@ class MachineLeader:
             message += f", for the timer {command.key!r}, which will be tried again"
         elif isinstance(command, FinishRun):
             message += f", in the command that the task {command.id} returned"
+        elif isinstance(command, TaskCommand):
+            message += ", in the on_failure of a task"
         extra = activity.log_fields("command_failed", index=index)
         log.error("%s: %s", self._port.name, message, exc_info=error, extra=extra)
 

@@ -37,7 +37,13 @@ from mosaik.machines.machine.tasks.commands import (
     TaskCommand,
 )
 from mosaik.machines.machine.tasks.lifecycle import changed_periods, next_start
-from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
+from mosaik.machines.machine.tasks.store import (
+    Phase,
+    TaskState,
+    TaskStore,
+    change_stamp,
+    has_had_tasks,
+)
 
 log = logging.getLogger("mosaik.groups")
 
@@ -79,6 +85,8 @@ class TaskWorker:
         #: The applied index and the `run_stamps` with which `_runs` was last compared.
         self._seen_index = 0
         self._seen_stamps: dict[str, int] = {}
+        #: The `_stamp` under which nothing starts before a log time, or at all.
+        self._lull: tuple[object, int | None] | None = None
         self._runs: Final[dict[str, _Run]] = {}
         #: The functions that have outlived their runs.
         self._lingering: Final[set[Execution]] = set()
@@ -94,6 +102,7 @@ class TaskWorker:
             self._has_adopted = False
             self._seen_index = 0
             self._seen_stamps = {}
+            self._lull = None
             for id in [*self._runs]:
                 self._forget(id)
             self._is_idle.set()
@@ -106,6 +115,8 @@ class TaskWorker:
         # After a restore from a snapshot, the rows may show runs again that have ended.
         if applier.last_id.term != leadership.term or applier.applied < self._seen_index:
             return
+        if self._is_in_lull(core):
+            return
         store = TaskStore(runner.rows)
         if applier.applied > self._seen_index:
             self._seen_index = applier.applied
@@ -117,6 +128,21 @@ class TaskWorker:
                 self._is_idle.set()
         elif self._has_adopted or self._adopt(store, core):
             self._start_due(store, core)
+
+    def _stamp(self) -> object:
+        """Return all but the time on which `poll` depends."""
+        return change_stamp(self._runner.rows), self._is_closing, *self._lingering
+
+    def _is_in_lull(self, core: Consensus) -> bool:
+        """Return True if nothing has changed or become due. Tasks that wait thus cost a turn no search."""
+        if self._lull is None or self._lull[0] != self._stamp():
+            return False
+        if (due_ms := self._lull[1]) is None:
+            return True
+        now = self._loop.time()
+        if (delay_ms := due_ms - core.log_time(now)) > 0:
+            self._port.turns.request_by(now + delay_ms / 1000)
+        return delay_ms > 0
 
     def _adopt(self, store: TaskStore, core: Consensus) -> bool:
         """Propose what a new leader must change. Return True if there is nothing."""
@@ -137,7 +163,9 @@ class TaskWorker:
         slots = {name: each.options.concurrency - taken[name] for name, each in declared}
         now = self._loop.time()
         time_ms = core.log_time(now)
-        if (upcoming := next_start(store, slots, time_ms)) is not None:
+        upcoming = next_start(store, slots, time_ms)
+        self._lull = self._stamp(), None if upcoming is None else upcoming[0]
+        if upcoming is not None:
             due_ms, task = upcoming
             self._alarm.poll(task, due_ms - time_ms, now, [StartTasks(core.view.term, slots)])
 
@@ -166,6 +194,11 @@ class TaskWorker:
         run = _Run(execution, self._later(timeout, lambda: self._on_timeout(run)))
         self._runs[task.id] = run
         execution.stopped.add_done_callback(lambda _: port.guarded(partial(self._on_stopped, run)))
+        if not task.has_returned:
+            durations, began = port.activity.task_durations[task.name], self._loop.time()
+            execution.stopped.add_done_callback(
+                lambda _: durations.observe(self._loop.time() - began)
+            )
         port.isolation.run(start_traced, execution, port.traces, self._runner.rows)
 
     def _later(self, seconds: float, work: Callable[[], None]) -> asyncio.TimerHandle:
@@ -233,9 +266,11 @@ class TaskWorker:
         if not self._port.failures.is_news((task.name, type(error), outcome.retry_ms is None)):
             return
         message = f"task {task.name} ({task.id}) failed with {type(error).__name__}"
-        if outcome.retry_ms is None and not task.every_ms:
+        if outcome.retry_ms is None and not task.period:
             activity.remember("task_failed", message, logging.WARNING)
             level, sequel = logging.ERROR, "is kept for `mosaik task retry`"
+            if task.is_replaced or execution.method.options.on_failure is not None:
+                sequel = "gets no further run"
         else:
             level, sequel = logging.WARNING, "will be tried again"
         extra = activity.log_fields("task_failed", task=task.name, task_id=task.id)

@@ -1,0 +1,71 @@
+"""The application's command that shares an entry with the end of a task, and is thus applied once."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from mosaik.errors import CodecError
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.rows.store import Change, Rows
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.machines.machine.tasks.commands import FinishRun, TaskCommand
+from mosaik.machines.machine.tasks.store import TaskStore
+from mosaik.state_machine.protocol.calls import Command, describe_error
+from mosaik.state_machine.protocol.context import ApplyContext
+from mosaik.state_machine.protocol.error_site import ErrorSite
+
+
+class TaskEntry:
+    """Applies a `TaskCommand` to a draft. Its *sequel* is what the task returned, or what `on_failure` gives.
+
+    Attributes:
+        count: The result of the `TaskCommand`.
+    """
+
+    def __init__(
+        self, definition: Definition, rows: Rows, command: TaskCommand, context: ApplyContext
+    ) -> None:
+        self._definition = definition
+        self._now_ms = context.time_ms
+        self._store = store = TaskStore(rows)
+        #: Removes the failed task, which must come back if the sequel fails.
+        self._removal = TaskStore(rows)
+        self.count: Final = command.apply(store, context.cursor.term, context.time_ms)
+        self._finish = command if self.count and isinstance(command, FinishRun) else None
+        failure = store.final_failure
+        self._failure = (
+            failure if failure and failure.task.name in definition.failure_handlers else None
+        )
+        if self._failure is not None and (task := store.find(self._failure.task.id)):
+            lifecycle.finish(self._removal, task, self._now_ms)
+
+    @property
+    def changes(self) -> list[Change]:
+        """What has happened to the draft, without the effects of the sequel."""
+        return self._store.changes + self._removal.changes
+
+    @property
+    def has_sequel(self) -> bool:
+        return bool(self._failure or (self._finish and self._finish.command))
+
+    def sequel(self, read: Callable[[bytes], Any]) -> bytes:
+        """Return the encoded command. It runs the application's code, and `read` decodes a task's call."""
+        if self._finish is not None and self._finish.command:
+            return self._finish.command
+        assert self._failure is not None
+        task, call = self._failure
+        command = self._definition.failure_handlers[task.name](task.error, read(call))
+        kind = type(command).__name__
+        if not issubclass(type(command), Command):
+            raise CodecError(f"on_failure of {task.name} must return a command, not a {kind}")
+        return self._definition.encode_call(command, "return")[0]
+
+    def revert(self, cause: BaseException, site: ErrorSite) -> None:
+        """Keep the task, because its sequel has failed."""
+        if self._finish is not None:
+            self._finish.revert(self._store, cause, site, self._now_ms)
+            return
+        assert self._failure is not None
+        self._removal.undo()
+        if (task := self._store.find(self._failure.task.id)) is not None:
+            reason = describe_error(cause)[: lifecycle.MAX_ERROR // 5]
+            self._store.update(task, error=f"{task.error} (on_failure then failed with {reason})")

@@ -1,0 +1,38 @@
+"""`Retry`, with which a task chooses the delay of its next run, and the jitter of all such delays."""
+
+from math import ceil
+from random import Random
+from typing import Final
+
+from mosaik._util.validation import Seconds, seconds
+from mosaik.machines.machine.declarations.schedule import MAX_DELAY
+from mosaik.machines.machine.tasks.store import TaskState
+
+#: The largest share by which a delay grows. None shrinks, because a receiver may have demanded it.
+_JITTER: Final = 0.25
+
+
+class Retry(Exception):
+    """Raise it in a task to choose the delay of the next run, as an HTTP ``Retry-After`` demands.
+
+    It uses up an attempt, like any other exception.
+
+    Args:
+        after: The least delay in seconds, up to 1e10. Zero or less means none.
+
+    Raises:
+        ConfigError: The delay is invalid.
+    """
+
+    def __init__(self, after: Seconds) -> None:
+        self.after: Final = max(0.0, seconds("after", after, least=-MAX_DELAY, most=MAX_DELAY))
+        super().__init__(self.after)
+
+    def __str__(self) -> str:
+        return f"the task asked for another run in {self.after:g} s"
+
+
+def with_jitter(delay_ms: int, task: TaskState) -> int:
+    """Spread the retries of tasks that have failed together. A simulation can reproduce the result."""
+    share = Random(f"{task.place} {task.due_ms}").uniform(0, _JITTER)  # noqa: S311 - it is no secret
+    return ceil(delay_ms * (1 + share))

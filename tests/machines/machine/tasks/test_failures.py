@@ -1,0 +1,245 @@
+"""What follows when a task, its command or its leader fails. The test takes the part of the leaders."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+import pytest
+
+from mosaik import Rejected, TaskRun, TimeLimitExceeded, command, task
+from mosaik.errors import AdditionNotInForce, CodecError
+from mosaik.machines.machine.evaluation.task_sequel import TaskEntry
+from mosaik.machines.machine.tasks import lifecycle
+from mosaik.machines.machine.tasks.commands import (
+    AdoptTasks,
+    FailRun,
+    FinishRun,
+    PauseTasks,
+    RetryTasks,
+)
+from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore
+from mosaik.testing import MachineHarness
+from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.machines.machine.tasks.test_lifecycle import Log
+from tests.planting import Change, edits, returns, skips
+
+#: What `Bank.settle` raises, one per call.
+FAULTS: Final[list[Exception]] = []
+
+
+@task(attempts=1, on_failure=lambda error, label: Bank.settle(f"{label}: {error}"))
+async def pay(run: TaskRun, *, label: str) -> Any:
+    return SCRIPT.call(run, label)
+
+
+class Bank(Office, tasks=[pay]):
+    @command
+    def order(self, label: str) -> None:
+        pay.using(key=label).enqueue(label=label)
+
+    @command
+    def settle(self, text: str) -> None:
+        self.finished.append(text)
+        if FAULTS:
+            raise FAULTS.pop()
+
+
+@pytest.fixture(autouse=True)
+def no_faults() -> None:
+    FAULTS.clear()
+
+
+def lose_runs(log: Log, count: int, after: float = 5) -> None:
+    for _ in range(count):
+        log.start(after, job=9, chore=9, pay=9)
+        log.elect()
+        log.append(AdoptTasks(log.term, False, {}))  # A final failure ends an entry early.
+
+
+def crashing_function_is_paused_until_it_is_resumed(log: Log) -> None:
+    log.append(Office.add_all(["a", "b"]))
+    lose_runs(log, 3)
+    log.append(Office.add("chore"))
+    assert log.start(after=5) == ["chore"]
+    log.append(PauseTasks("job", is_paused=False))
+    assert log.start(after=10) == ["b", "chore"]
+
+
+def suspects_wait_for_each_other_for_a_limited_time(log: Log) -> None:
+    log.append(Office.add_all(["long", "a", "b"]))
+    lose_runs(log, 2)
+    assert log.start(after=5) == log.start(after=19) == ["long"]
+    assert log.start(after=1) == ["long", "a", "b"]
+
+
+def run_beside_another_suspect_proves_nothing(log: Log) -> None:
+    log.append(Office.add_all(["innocent", "killer"]))
+    lose_runs(log, 3, after=25)
+    assert log.start(after=60) == ["innocent"]
+    log.finish("innocent")
+    lose_runs(log, 1)
+    assert log.tasks["killer"].phase is Phase.FAILED
+
+
+def run_beside_another_function_proves_nothing(log: Log) -> None:
+    log.append(Office.add("long"))
+    lose_runs(log, 2)
+    log.append(Office.add("chore"))
+    lose_runs(log, 1, after=25)
+    assert not TaskStore(log.runner.rows).paused()
+
+
+def key_cancels_and_replaces_failed_tasks(log: Log) -> None:
+    for label in "old", "new":
+        log.append(Office.add(label, key="k"))
+        log.start()
+        log.fail(label, None)
+    assert [*log.tasks] == ["new"]
+    log.append(Office.drop("k"))
+    assert not log.tasks
+
+
+def task_that_fails_after_its_replacement_cannot_be_revived(log: Log) -> None:
+    log.append(Office.add("old", key="k"))
+    log.start()
+    log.append(Office.add("new", key="k"))
+    log.start()
+    log.finish("new")
+    log.fail("old", None)
+    assert not log.tasks
+
+
+def kept_command_outlives_its_key_a_retry_and_a_leader(log: Log) -> None:
+    log.append(Office.add("later broken", key="k"))
+    outcome = log.success(*log.start())
+    log.append(outcome)
+    log.append(Office.drop("k"))
+    log.append(RetryTasks([outcome.id]))
+    lose_runs(log, 1)
+    store = TaskStore(log.runner.rows)
+    assert [*map(store.command_of, store.all())] == [outcome.command]
+
+
+def command_that_waits_for_a_rollout_is_kept_for_the_next_leader(log: Log) -> None:
+    log.append(Office.add("a"))
+    log.start()
+    FAULTS.append(AdditionNotInForce("wait"))
+    log.append(FinishRun(log.tasks["a"].id, 1, msgspec.msgpack.encode(Bank.settle("paid"))))
+    log.elect()
+    assert log.tasks["a"].has_returned
+
+
+def kept_commands_beyond_the_limit_pause_their_function(log: Log) -> None:
+    log.append(Office.add("later broken"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lifecycle, "MAX_SCHEDULED_BYTES", 100)
+        log.finish(*log.start())
+    assert TaskStore(log.runner.rows).paused() == {"job": Pause.FULL}
+
+
+def on_failure_is_applied_once_and_ends_the_task(log: Log) -> None:
+    log.append(Bank.order("a"))
+    log.start(pay=1)
+    for outcome in [FailRun(log.tasks["a"].id, 1, "OSError: x", None)] * 2:
+        log.append(outcome)
+    assert (log.tasks, log.machine.finished) == ({}, ["a: OSError: x"])
+
+
+def task_stays_failed_if_on_failure_fails(log: Log) -> None:
+    log.append(Bank.order("a"))
+    log.start(pay=1)
+    FAULTS.append(KeyError("bug"))
+    log.fail("a", None)
+    assert ([it.phase for it in log.tasks.values()], log.machine.finished) == ([Phase.FAILED], [])
+    assert "OSError: x (on_failure then failed with KeyError" in log.tasks["a"].error
+
+
+def each_task_that_is_lost_for_good_gets_its_on_failure(log: Log) -> None:
+    for label in "ab":
+        log.append(Bank.order(label))
+    lose_runs(log, 4, after=1000)
+    assert [text[:10] for text in log.machine.finished] == ["a: RunLost", "b: RunLost"]
+    assert all("may have happened" in text for text in log.machine.finished)
+
+
+def final_error_tells_of_an_earlier_timeout(log: Log) -> None:
+    log.append(Bank.order("a"))
+    log.start(pay=1)
+    log.append(FailRun(log.tasks["a"].id, 1, "TimeoutError", 0, is_in_doubt=True))
+    log.start(pay=1)
+    log.fail("a", None)
+    assert "may have happened" in log.machine.finished[0]
+
+
+RULES: Final[dict[Callable[[Log], None], Change]] = {
+    crashing_function_is_paused_until_it_is_resumed: skips(TaskStore.pause),
+    suspects_wait_for_each_other_for_a_limited_time: returns(lifecycle._patience_ms, 10**9),
+    run_beside_another_suspect_proves_nothing: edits(lifecycle.interrupt, "task.has_company", "0"),
+    run_beside_another_function_proves_nothing: skips(lifecycle.note_company),
+    key_cancels_and_replaces_failed_tasks: returns(TaskStore.failed_with_key, []),
+    task_that_fails_after_its_replacement_cannot_be_revived: skips(lifecycle._mark_replaced),
+    kept_command_outlives_its_key_a_retry_and_a_leader: edits(
+        lifecycle._cancel_all, "task.has_returned", "False"
+    ),
+    command_that_waits_for_a_rollout_is_kept_for_the_next_leader: edits(
+        lifecycle.keep_command, "task.has_returned", "True"
+    ),
+    kept_commands_beyond_the_limit_pause_their_function: skips(TaskStore.pause),
+    on_failure_is_applied_once_and_ends_the_task: skips(lifecycle.finish),
+    task_stays_failed_if_on_failure_fails: skips(TaskEntry.revert),
+    each_task_that_is_lost_for_good_gets_its_on_failure: edits(
+        AdoptTasks.apply, "return count", "pass"
+    ),
+    final_error_tells_of_an_earlier_timeout: edits(FailRun.apply, "task.is_in_doubt or ", ""),
+}
+
+
+@pytest.mark.parametrize("scenario", RULES)
+def test_rule_holds_and_fails_with_planted_bug(
+    scenario: Callable[[Log], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scenario(Log(Bank))
+    RULES[scenario].plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        scenario(Log(Bank))
+
+
+def ordered(result: object) -> MachineHarness[Any, Any, Any]:
+    def body(_: TaskRun) -> object:
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    SCRIPT.bodies["a"] = body
+    bank = MachineHarness(Bank)
+    bank.execute(Bank.order("a"))
+    return bank
+
+
+def test_failed_command_is_retried_without_its_function_or_on_failure() -> None:
+    bank = ordered(Bank.settle("paid"))
+    for fault in TimeLimitExceeded("slow"), KeyError("bug"):
+        FAULTS.append(fault)
+        with pytest.raises(type(fault)):
+            bank.run_tasks()
+        bank.advance(1)
+        bank.restart()
+    assert (bank.run_tasks(), bank.retry_failed_tasks("pay"), bank.run_tasks()) == (0, 1, 1)
+    assert (SCRIPT.labels, bank.machine.finished) == (["a"], ["paid"])
+
+
+def test_on_failure_is_not_applied_if_the_function_has_returned_no_command() -> None:
+    bank = ordered("a receipt")
+    with pytest.raises(CodecError):
+        bank.run_tasks()
+    assert (bank.machine.finished, bank.cancel_tasks("pay")) == ([], 1)
+
+
+@pytest.mark.parametrize("error", [Rejected("declined"), TimeoutError()])
+def test_harness_applies_on_failure_once_the_function_is_resumed(error: Exception) -> None:
+    bank = ordered(error)
+    assert (bank.pause_tasks("pay"), bank.run_tasks(), bank.resume_tasks("pay")) == (True, 0, True)
+    with pytest.raises(type(error)):
+        bank.run_tasks()
+    (text,) = bank.machine.finished
+    assert ("may have happened" in text) == isinstance(error, TimeoutError)
