@@ -2,6 +2,8 @@
 
 Some sales enqueue a delivery, known by the sale's token. Each run of that task draws a *receipt*, and
 returns a command that adds it to the state. The model does not say which run must count, only that one does.
+If that command fails, no other receipt may take its place. A task that runs out of attempts confirms
+`NO_RECEIPT` through its ``on_failure``.
 """
 
 from __future__ import annotations
@@ -12,15 +14,17 @@ from mosaik.primitives.position import Cursor
 from tests.simulation.checks.ledger import Ledger
 from tests.simulation.checks.violation import Property
 
+NO_RECEIPT: Final = 0
+
 
 def is_delivered(sale: int) -> bool:
     """Return True if the sale with this token enqueues a task."""
     return sale % 7 == 0
 
 
-def is_faulty(receipt: int) -> bool:
-    """Return True if the command with this receipt raises, which fails its task."""
-    return receipt % 8 == 0
+def is_faulty(receipt: int, cursor: Cursor) -> bool:
+    """Return True if the command with this receipt raises in an entry, which fails its task."""
+    return hash((receipt, cursor.index)) % 8 == 0
 
 
 class ReferenceTasks:
@@ -37,6 +41,8 @@ class ReferenceTasks:
         self._ledger: Final = ledger
         #: By committed sale: the task's id in each attempt.
         self._runs: Final[dict[int, dict[int, str]]] = {}
+        #: By sale: the receipt of a returned command that has failed.
+        self._kept: Final[dict[int, int]] = {}
 
     def on_sold(self, sale: int) -> None:
         """Follow a sale that has succeeded and is committed."""
@@ -63,7 +69,12 @@ class ReferenceTasks:
         sale, receipt = self.confirmations[cursor]
         detail = f"the delivery of {sale} is confirmed again at {cursor}"
         ledger.require(sale in self.pending, Property.TASK_RESULT, detail)
-        if is_faulty(receipt):
+        kept = self._kept.get(sale, receipt)
+        detail = f"the delivery of {sale} had returned {kept}, but {cursor} confirms {receipt}"
+        ledger.require(receipt == kept, Property.TASK_RESULT, detail)
+        if is_faulty(receipt, cursor):
+            if receipt != NO_RECEIPT:
+                self._kept[sale] = receipt
             ledger.counts["returned commands failed"] += 1
             return 0
         ledger.counts["tasks finished"] += 1

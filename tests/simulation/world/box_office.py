@@ -25,7 +25,7 @@ from tests.simulation.checks.reference_office import (
     Seat,
     action_of,
 )
-from tests.simulation.checks.reference_tasks import is_delivered, is_faulty
+from tests.simulation.checks.reference_tasks import NO_RECEIPT, is_delivered, is_faulty
 from tests.simulation.checks.release import Addition, Release
 from tests.simulation.world.context import RunContext
 from tests.simulation.world.loop import VirtualLoop
@@ -42,7 +42,13 @@ _DELIVERY_SECONDS: Final = (0.0, 0.0, 0.05, 0.3, 0.3, 0.8, 0.8, 2.0)
 _DELIVERY_FAILURE_RATE: Final = 0.15
 
 
-@task(attempts=2, timeout=1.0, backoff=0.1, concurrency=3)
+@task(
+    attempts=2,
+    timeout=1.0,
+    backoff=0.1,
+    concurrency=3,
+    on_failure=lambda _, sale: BoxOffice.confirm(sale, NO_RECEIPT),
+)
 async def deliver(task_run: TaskRun, sale: int) -> Command[None]:
     run, node = _process()
     model = run.office(node.cluster_id)
@@ -135,7 +141,7 @@ class BoxOffice(Machine, tasks=[deliver]):
         run, node = _process()
         run.office(node.cluster_id).tasks.confirmations[self.context.cursor] = sale, receipt
         self.receipts += receipt
-        if is_faulty(receipt):
+        if is_faulty(receipt, self.context.cursor):
             raise ZeroDivisionError(f"token {sale}")
 
     @query
