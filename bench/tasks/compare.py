@@ -14,7 +14,7 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from bench.processes import NotRun, cpu_seconds
-from bench.tasks import on_dbos, on_mosaik
+from bench.tasks import on_dbos, on_mosaik, waiting
 from bench.tasks.machine import KINDS
 from bench.tasks.starts import listening
 from bench.tasks.system import TaskSystem
@@ -128,4 +128,4 @@ async def run(
         "| Leaders killed | Kill to rerun: median (ms) | Longest (ms) |\n|--:|--:|--:|\n"
         f"| {len(delays)} | {median(delays) * 1000:,.0f} | {max(delays) * 1000:,.0f} |"
     )
-    return "\n\n".join([_table(results), *sorted(notes), kills])
+    return "\n\n".join([_table(results), *sorted(notes), kills, await waiting.run(seconds)])
