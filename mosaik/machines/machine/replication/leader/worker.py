@@ -64,6 +64,19 @@ class _Run:
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_RETRY, _LONGEST_RETRY))
 
 
+@dataclass(slots=True)
+class _Lull:
+    """Nothing starts before `due_ms`, if at all, while the rows have this `change_stamp`.
+
+    That was last checked at this applied `index`, with the next turn set for `timer_at`.
+    """
+
+    stamp: object
+    due_ms: int | None
+    index: int = 0
+    timer_at: float = 0.0
+
+
 class TaskWorker:
     """Runs due tasks while this node leads."""
 
@@ -85,8 +98,7 @@ class TaskWorker:
         #: The applied index and the `run_stamps` with which `_runs` was last compared.
         self._seen_index = 0
         self._seen_stamps: dict[str, int] = {}
-        #: The `_stamp` under which nothing starts before a log time, or at all.
-        self._lull: tuple[object, int | None] | None = None
+        self._lull: _Lull | None = None
         self._runs: Final[dict[str, _Run]] = {}
         #: The functions that have outlived their runs.
         self._lingering: Final[set[Execution]] = set()
@@ -109,13 +121,13 @@ class TaskWorker:
 
     def poll(self, core: Consensus) -> None:
         """At the leader, start and stop functions, and propose what is due. The state must be readable."""
+        if self._is_in_lull(core):
+            return
         runner, applier, leadership = self._runner, self._applier, self._leadership
         if leadership is None or not (runner.definition.tasks or has_had_tasks(runner.rows)):
             return
         # After a restore from a snapshot, the rows may show runs again that have ended.
         if applier.last_id.term != leadership.term or applier.applied < self._seen_index:
-            return
-        if self._is_in_lull(core):
             return
         store = TaskStore(runner.rows)
         if applier.applied > self._seen_index:
@@ -129,20 +141,23 @@ class TaskWorker:
         elif self._has_adopted or self._adopt(store, core):
             self._start_due(store, core)
 
-    def _stamp(self) -> object:
-        """Return all but the time on which `poll` depends."""
-        return change_stamp(self._runner.rows), self._is_closing, *self._lingering
-
     def _is_in_lull(self, core: Consensus) -> bool:
         """Return True if nothing has changed or become due. Tasks that wait thus cost a turn no search."""
-        if self._lull is None or self._lull[0] != self._stamp():
+        lull, turns, index = self._lull, self._port.turns, self._applier.applied
+        if lull is None:
             return False
-        if (due_ms := self._lull[1]) is None:
+        if index == lull.index and turns.timer_at == lull.timer_at:
             return True
-        now = self._loop.time()
-        if (delay_ms := due_ms - core.log_time(now)) > 0:
-            self._port.turns.request_by(now + delay_ms / 1000)
-        return delay_ms > 0
+        if lull.stamp != change_stamp(self._runner.rows):
+            return False
+        if lull.due_ms is not None:
+            now = self._loop.time()
+            if (delay_ms := lull.due_ms - core.log_time(now)) <= 0:
+                return False
+            turns.request_by(now + delay_ms / 1000)
+        lull.index = index
+        lull.timer_at = turns.timer_at
+        return True
 
     def _adopt(self, store: TaskStore, core: Consensus) -> bool:
         """Propose what a new leader must change. Return True if there is nothing."""
@@ -164,7 +179,7 @@ class TaskWorker:
         now = self._loop.time()
         time_ms = core.log_time(now)
         upcoming = next_start(store, slots, time_ms)
-        self._lull = self._stamp(), None if upcoming is None else upcoming[0]
+        self._lull = _Lull(change_stamp(self._runner.rows), upcoming[0] if upcoming else None)
         if upcoming is not None:
             due_ms, task = upcoming
             self._alarm.poll(task, due_ms - time_ms, now, [StartTasks(core.view.term, slots)])
@@ -222,6 +237,7 @@ class TaskWorker:
         if execution in self._lingering:
             self._lingering.remove(execution)
             if self._leadership is not None:
+                self._lull = None
                 self._port.turns.request()
         if self._is_current(run) and run.outcome is None:
             self._conclude(run, execution.stopped.result())
