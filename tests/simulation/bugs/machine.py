@@ -181,6 +181,12 @@ def task_outlives_its_returned_command(patch: pytest.MonkeyPatch) -> None:
     edits(FinishRun.apply, "lifecycle.finish(store, task, now_ms)", "pass").plant(patch)
 
 
+@machine_bug(Property.TASK_RESULT, seeds=10)
+def failed_command_of_a_task_is_dropped(patch: pytest.MonkeyPatch) -> None:
+    """A retry calls the function again."""
+    edits(lifecycle.keep_command, "task.has_returned", "True").plant(patch)
+
+
 @machine_bug(Property.LIVENESS, seeds=5)
 def lost_run_is_not_repeated(patch: pytest.MonkeyPatch) -> None:
     """A new leader waits for the tasks that an earlier one has started."""

@@ -42,13 +42,11 @@ _DELIVERY_SECONDS: Final = (0.0, 0.0, 0.05, 0.3, 0.3, 0.8, 0.8, 2.0)
 _DELIVERY_FAILURE_RATE: Final = 0.15
 
 
-@task(
-    attempts=2,
-    timeout=1.0,
-    backoff=0.1,
-    concurrency=3,
-    on_failure=lambda _, sale: BoxOffice.confirm(sale, NO_RECEIPT),
-)
+def _give_up(error: str, sale: int) -> Command[None]:
+    return BoxOffice.confirm(sale, NO_RECEIPT)
+
+
+@task(attempts=2, timeout=1.0, backoff=0.1, concurrency=3, on_failure=_give_up)
 async def deliver(task_run: TaskRun, sale: int) -> Command[None]:
     run, node = _process()
     model = run.office(node.cluster_id)

@@ -27,7 +27,11 @@ from tests.planting import Change, edits, returns, skips
 FAULTS: Final[list[Exception]] = []
 
 
-@task(attempts=1, on_failure=lambda error, label: Bank.settle(f"{label}: {error}"))
+def give_up(error: str, label: str) -> Any:
+    return Bank.settle(f"{label}: {error}")
+
+
+@task(attempts=1, on_failure=give_up)
 async def pay(run: TaskRun, *, label: str) -> Any:
     return SCRIPT.call(run, label)
 
