@@ -15,6 +15,7 @@ from typing import Final
 
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
+from mosaik.groups.runtime.activity import TASK_BOUNDS, Latencies
 from mosaik.groups.status import GroupReport, Histogram, MemberReport
 from mosaik.groups.status.problems import CATALOG
 from mosaik.monitoring.monitor import Monitor, NodeStatus
@@ -329,8 +330,12 @@ def _task_functions(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metri
         "mosaik_task_duration_seconds", "Time that a run on this node took.", labels=labels
     )
     for name, group in groups:
-        for function, histogram in group.activity.task_durations.items():
-            durations.add_metric((name, function), _buckets(histogram), histogram.sum)
+        for each in group.tasks.functions if group.tasks else ():
+            # A series that began with its first run would hide that run from `rate`.
+            histogram = (
+                group.activity.task_durations.get(each.name) or Latencies(TASK_BOUNDS).report()
+            )
+            durations.add_metric((name, each.name), _buckets(histogram), histogram.sum)
     yield durations
 
 

@@ -28,7 +28,7 @@ LATENCY_BOUNDS: Final = (
     *(0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
 )
 #: Likewise for the runs of tasks.
-_TASK_BOUNDS: Final = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 3600.0)
+TASK_BOUNDS: Final = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 3600.0)
 #: The length of a group's timeline.
 MAX_EVENTS: Final = 64
 #: The most batches that one `IndexTimer` times at once. Further ones are not measured.
@@ -242,7 +242,7 @@ class Activity:
         self.commit_latency: Final = Latencies()
         self.sync_latency: Final = Latencies()
         self.apply_latency: Final = Latencies()
-        self.task_durations: Final = defaultdict[str, Latencies](lambda: Latencies(_TASK_BOUNDS))
+        self.task_durations: Final = defaultdict[str, Latencies](lambda: Latencies(TASK_BOUNDS))
         self.events: Final[deque[EventReport]] = deque(maxlen=MAX_EVENTS)
 
     def record(
