@@ -195,7 +195,7 @@ async def test_waiting_task_is_not_read_for_other_commands(
     await node.group.execute(Office.add("a", after=1e6))
     await node.group.execute(Office.done("first"))
     reads: list[str] = []
-    monkeypatch.setattr(TaskStore, "find", lambda _, id: reads.append(id))
+    monkeypatch.setattr(TaskStore, "find", reads.append)
     await node.group.execute(Office.done("second"))
     assert (await node.group.query(Office.listed()), reads) == (["first", "second"], [])
 
