@@ -3,7 +3,7 @@
 import asyncio
 import ctypes
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from mosaik._system.prctl import IS_LINUX
@@ -38,8 +38,8 @@ def map_large_blocks() -> None:
         mallopt(_M_ARENA_MAX, 1)
 
 
-async def trim_heap() -> None:
+async def trim_heap(run_in_thread: Callable[..., Awaitable[object]]) -> None:
     """Return the heap's free pages to the system. glibc keeps those that lie below a used one."""
     while trim := _find("malloc_trim"):
         await asyncio.sleep(_TRIM_INTERVAL)
-        await asyncio.to_thread(trim, 0)
+        await run_in_thread(trim, 0)

@@ -8,6 +8,7 @@ import selectors
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from concurrent.futures import Executor
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
@@ -15,13 +16,15 @@ from weakref import WeakValueDictionary
 
 from mosaik._system.gevent import unpatched
 from mosaik._util.gil import sharer_of
-from mosaik._util.threads import LastingExecutor, has_main_thread_ended
+from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
 from mosaik.errors import ConfigError
 
 T = TypeVar("T")
 P = ParamSpec("P")
 
 _THREADS_PER_RESOURCE: Final = 8
+#: The most that Python's own pool has.
+_THREADS_PER_LOOP: Final = 32
 #: By process id and resource, because a forked child has none of the threads.
 _io_executors: Final[WeakValueDictionary[Hashable, LastingExecutor]] = WeakValueDictionary()
 
@@ -37,6 +40,17 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
         else:
             return uvloop.new_event_loop()
     return asyncio.SelectorEventLoop(unpatched(selectors, "DefaultSelector")())
+
+
+def replace_default_executor(loop: asyncio.AbstractEventLoop) -> None:
+    """Keep Python's pool off a loop of mosaik. A task that hangs in it would prevent the exit."""
+    with suppress(RuntimeError):  # The main thread has ended, so the class cannot be imported.
+        from concurrent.futures import ThreadPoolExecutor
+
+        class DefaultExecutor(LastingExecutor, ThreadPoolExecutor):
+            """asyncio accepts only a subclass of Python's pool."""
+
+        loop.set_default_executor(DefaultExecutor(_THREADS_PER_LOOP, "mosaik-pool", TASK_EXIT_WAIT))
 
 
 def require_loop(loop: asyncio.AbstractEventLoop, handle: object) -> None:
@@ -75,12 +89,12 @@ async def run_together(coroutines: Iterable[Coroutine[Any, Any, Any]], *, until:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def io_executor(resource: Hashable) -> LastingExecutor:
+def io_executor(resource: Hashable, threads: int = _THREADS_PER_RESOURCE) -> LastingExecutor:
     """Return the thread pool for one directory or store.
 
     A volume or a server can hang. That must take no thread from the application or another resource.
     """
-    unused = LastingExecutor(_THREADS_PER_RESOURCE, "mosaik-io")
+    unused = LastingExecutor(threads, "mosaik-io")
     return _io_executors.setdefault((os.getpid(), resource), unused)
 
 
@@ -92,22 +106,16 @@ async def run_io(resource: Hashable, function: Callable[[], T]) -> T:
 def start_in_thread(executor: Executor | None, function: Callable[[], T]) -> asyncio.Future[T]:
     """Do the running loop's ``run_in_executor``, and share the interpreter lock until the result.
 
-    The default executor, which the simulator replaces, refuses work after the main thread has ended. One of
-    mosaik's then takes it.
+    None stands for mosaik's own pool of that loop. The application and its tasks can use up the default one.
     """
     loop = asyncio.get_running_loop()
-    try:
-        job = loop.run_in_executor(executor, function)
-    except RuntimeError:
-        if executor is not None or not has_main_thread_ended():
-            raise
-        job = loop.run_in_executor(io_executor(loop), function)
+    job = loop.run_in_executor(executor or io_executor(loop, _THREADS_PER_LOOP), function)
     sharer_of(loop).follow(job)
     return job
 
 
 async def run_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    """Like `asyncio.to_thread`, but this also works after the main thread has ended.
+    """Like `asyncio.to_thread`, but on mosaik's own threads, which outlast the main thread.
 
     If the caller is cancelled, a function that has started keeps running. Wrap the call in
     `run_to_completion` to wait for it.

@@ -26,8 +26,10 @@ P = ParamSpec("P")
 
 #: Seconds that the interpreter's exit waits for the functions that are still running.
 _EXIT_WAIT: Final = 10.0
-#: For each thread of all pools, the event of its end.
-_threads: Final[set[Latch]] = set()
+#: The same for the functions of tasks. They have had their grace period, and nothing takes their results.
+TASK_EXIT_WAIT: Final = 1.0
+#: For each thread of all pools, the event of its end, and how long the exit waits for that.
+_threads: Final[dict[Latch, float]] = {}
 
 
 def has_main_thread_ended() -> bool:
@@ -38,7 +40,8 @@ def has_main_thread_ended() -> bool:
 class LastingExecutor(Executor):
     """Runs functions on at most ``limit`` threads, each of which ends when no function is waiting."""
 
-    def __init__(self, limit: int, name: str) -> None:
+    def __init__(self, limit: int, name: str, exit_wait: float = _EXIT_WAIT) -> None:
+        self._exit_wait: Final = exit_wait
         self._limit: Final = limit
         self._name: Final = name
         self._lock: Final = ForkSafeLock(native_rlock)
@@ -55,14 +58,14 @@ class LastingExecutor(Executor):
                 return future
             self._running += 1
         ended = Latch()
-        _threads.add(ended)
+        _threads[ended] = self._exit_wait
         try:
             self._start_thread(partial(self._work, ended))
         except RuntimeError:
             if has_main_thread_ended():  # Some versions of Python then start no thread.
                 self._work(ended)
                 return future
-            _threads.discard(ended)
+            _threads.pop(ended, None)
             with self._lock:
                 self._running -= 1
             if future.cancel():  # Otherwise another thread has taken it.
@@ -84,7 +87,7 @@ class LastingExecutor(Executor):
     def _work(self, ended: Latch) -> None:
         while self._run_next():
             pass
-        _threads.discard(ended)
+        _threads.pop(ended, None)
         ended.set()
 
     def _run_next(self) -> bool:
@@ -104,9 +107,9 @@ class LastingExecutor(Executor):
 
 def _wait_at_exit() -> None:
     notice_fork()
-    deadline = time.monotonic() + _EXIT_WAIT
-    for ended in _threads.copy():
-        ended.block(max(0.0, deadline - time.monotonic()))
+    began = time.monotonic()
+    for ended, seconds in _threads.copy().items():
+        ended.block(max(0.0, began + seconds - time.monotonic()))
 
 
 in_forked_child(_threads.clear)

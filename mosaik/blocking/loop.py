@@ -47,8 +47,7 @@ from typing import Any, Final, Generic, TypeVar
 from mosaik._system.descriptors import track_loop
 from mosaik._system.forks import around_fork, in_forked_child, notice_fork
 from mosaik._system.gevent import Latch, forward_logs, has_gevent, native_rlock, unpatched
-from mosaik._util.loops import new_event_loop
-from mosaik._util.threads import LastingExecutor
+from mosaik._util.loops import new_event_loop, replace_default_executor
 from mosaik.blocking.limits import Limit
 from mosaik.blocking.switch_interval import StarvationWatch
 from mosaik.errors import ConfigError, GroupTerminated
@@ -59,12 +58,10 @@ T = TypeVar("T")
 _CLEANUP_WAIT: Final = 5.0
 #: Seconds that a fork waits for the loop. The loop may need a lock that the forking thread holds.
 _FORK_WAIT: Final = 1.0
-#: Seconds that the interpreter's exit waits for the resources to close.
-_EXIT_WAIT: Final = 15.0
+#: Seconds that the interpreter's exit waits for the resources to close. A leader waits for its tasks.
+_EXIT_WAIT: Final = 25.0
 #: Seconds within which a running loop answers a probe.
 _PROBE_WAIT: Final = 1.0
-#: The threads of the loop's default executor.
-_POOL_SIZE: Final = 16
 _NO_TIMEOUT: Final = Limit()
 _BLOCKED: Final = (
     "mosaik's background thread does not respond. Look for a state machine, ticket function or "
@@ -223,7 +220,7 @@ class LoopThread:
         with self._starting:
             if self._loop is None:
                 loop = new_event_loop()
-                _set_default_executor(loop)
+                replace_default_executor(loop)
                 track_loop(loop)
                 self._loop = loop
                 unpatched(_thread, "start_new_thread")(self._serve, (loop,))
@@ -313,16 +310,6 @@ class _Call(Generic[T]):
                 await _cancel({self.task})
             if not self.task.cancelled() and self.task.exception() is None and undo is not None:
                 await undo(self.task.result())
-
-
-def _set_default_executor(loop: asyncio.AbstractEventLoop) -> None:
-    """Keep Python's pool off this loop. asyncio accepts only a subclass of it."""
-    with suppress(RuntimeError):  # The main thread has ended, so the class cannot be imported.
-        from concurrent.futures import ThreadPoolExecutor
-
-        class DefaultExecutor(LastingExecutor, ThreadPoolExecutor): ...
-
-        loop.set_default_executor(DefaultExecutor(_POOL_SIZE, "mosaik-pool"))
 
 
 async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:

@@ -1,10 +1,10 @@
 """`AppliedTasks`, which describes the tasks to an operator, and builds the commands that change them."""
 
-import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+from mosaik._util.loops import run_in_thread
 from mosaik.errors import ConfigError, VersionNotInForce
 from mosaik.groups.runtime.machine.task_reports import (
     TaskCounts,
@@ -44,7 +44,7 @@ class AppliedTasks:
 
     async def reports(self, wanted: TaskFilter, limit: int) -> list[TaskReport]:
         found = islice(self._matching(TaskStore(self._rows.fork()), wanted), limit)
-        return await asyncio.to_thread(lambda: [*map(self._report, found)])
+        return await run_in_thread(lambda: [*map(self._report, found)])
 
     def _matching(self, store: TaskStore, wanted: TaskFilter) -> Iterator[TaskState]:
         """Yield the tasks that a filter selects. It may read all, so use a fork and another thread."""
@@ -175,7 +175,7 @@ class AppliedTasks:
 
     async def _select(self, wanted: TaskFilter) -> list[list[str]]:
         store = TaskStore(self._rows.fork())
-        batches = await asyncio.to_thread(_batches, store, self._matching(store, wanted))
+        batches = await run_in_thread(_batches, store, self._matching(store, wanted))
         if wanted.function is not None and not batches:
             self._require_declared(wanted.function)
         return batches

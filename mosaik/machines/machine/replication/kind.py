@@ -1,10 +1,10 @@
 """`EffectsKind`, which gives a group's runtime the leader, executor and schema checks of a `Machine`."""
 
-import asyncio
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain
 from typing import Final
 
+from mosaik._util.loops import run_in_thread
 from mosaik.errors import ConfigError
 from mosaik.groups.runtime.activity import CommandCounts
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
@@ -54,7 +54,7 @@ class _Schedule:
             ((name_in(timer.command), timer.key) for timer in timers_and_sequels(rows)),
             ((TASK_PREFIX + it.name, it.id) for it in TaskStore(rows).all() if not it.period),
         )
-        return await asyncio.to_thread(lambda: {name: key for name, key in held if name in wanted})
+        return await run_in_thread(lambda: {name: key for name, key in held if name in wanted})
 
     def cancellation(self, key: str) -> CancelTimer:
         sweep = find_sweep(self._runner.rows, check_key(key))
