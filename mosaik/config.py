@@ -177,6 +177,7 @@ class ConsensusSection(_Overrides, frozen=True, kw_only=True):
     auto_upgrade: bool | None = None
     allow_unserved_logs: bool | None = None
     safe_mode: bool | None = None
+    task_grace_period: float | None = None
 
 
 class ClientsSection(msgspec.Struct, frozen=True, kw_only=True):

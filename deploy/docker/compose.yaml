@@ -23,7 +23,7 @@ x-node: &node
   depends_on:
     key: {condition: service_completed_successfully}
   restart: unless-stopped
-  stop_grace_period: 30s
+  stop_grace_period: 60s  # A web server may take 30 s, and then a leader waits 8 s for its tasks.
 
 services:
   # Generates the group key once. A Compose secret keeps the owner that its file has on the host,

@@ -43,8 +43,9 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: mosaik}
     spec:
-      # On SIGTERM a leader transfers leadership before it exits. No preStop hook is needed.
-      terminationGracePeriodSeconds: 30
+      # On SIGTERM a leader waits up to 8 s for its tasks, and transfers leadership. Under
+      # `mosaik node -- COMMAND`, the web server may take 30 s before that. No preStop hook is needed.
+      terminationGracePeriodSeconds: 60
       # Kubernetes would add variables such as MOSAIK_PORT for each service named mosaik-*. The node
       # ignores most of them, but takes a name with two underscores for a setting.
       enableServiceLinks: false

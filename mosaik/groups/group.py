@@ -365,7 +365,7 @@ class Group(Generic[C, Q, R]):
         require_loop(self._loop, self)
         if self._running.has_ended:
             raise self._running.terminated()
-        if self._running.closing:
+        if self._running.closing and self._running.state.draining.value:
             raise GroupTerminated(f"the group {self.id.short} is being closed on this node")
         if not self._open:
             raise GroupTerminated(
@@ -767,7 +767,9 @@ class Group(Generic[C, Q, R]):
     async def transfer_leadership(self, peer: PeerId | None = None) -> None:
         """Transfer leadership to another voter (thesis §3.10). Call this on the leader.
 
-        Commands and queries that are submitted meanwhile are held and go to the new leader. A node with
+        It first waits up to ``task_grace_period`` for running tasks, and serves as usual.
+
+        Commands and queries that arrive during the transfer are held and go to the new leader. A node with
         many groups does not move that leader until the voters, or its connections to them, change.
 
         Args:
@@ -822,7 +824,8 @@ class Group(Generic[C, Q, R]):
 
         The node stops gracefully:
 
-        1. Running tasks get a second to finish. The next leader runs the others again.
+        1. Running tasks get up to ``task_grace_period`` to finish. The next leader runs the others again.
+           A follower waits for that only if the quorum ends with it.
         2. If the other voters need this one for the quorum that promotes a learner, it waits up to
            12 heartbeat intervals for the promotion.
         3. Pending commands and queries get up to ``forward_timeout`` to finish.

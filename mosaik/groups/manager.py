@@ -228,9 +228,13 @@ class Groups:
     async def close(self) -> None:
         """Close all groups gracefully, as `Group.close` does. `Network` calls this when it closes."""
         self._closed = True
-        self._acceptor.close()
-        await self._spreader.close()
-        await asyncio.gather(*(closing.close(running) for running in list(self._active.values())))
+        if not any(running.host.leader.task_runner for running in self._active.values()):
+            self._acceptor.close()  # Otherwise a member may reconnect during the wait for tasks.
+        try:
+            await self._spreader.close()
+            await asyncio.gather(*map(closing.close, list(self._active.values())))
+        finally:
+            self._acceptor.close()
         await self._acceptor.wait_closed()
         await self._clients.close()
 

@@ -114,13 +114,22 @@ class LeaderSpreader:
         return now >= plan.preferred_since + plan.delay
 
     async def _move(self, running: RunningGroup) -> None:
+        # No task is held up for a target that is not ready. After the wait, it must still be.
+        if running.host.leader.task_runner is None or await self._ready_target(running):
+            async with running.task_drain.before_transfer():
+                if (target := await self._ready_target(running)) is not None:
+                    await self._transfer(running, target)
+
+    async def _ready_target(self, running: RunningGroup) -> Bond | None:
         plan, statuses = self._plans[running], running.mesh.statuses
         await statuses.refresh()
         target = _target(running)
         if target is None or target.id != plan.target:
-            return
-        if not _is_ready(statuses.recent(target.remote), plan.required_index):
-            return
+            return None
+        return target if _is_ready(statuses.recent(target.remote), plan.required_index) else None
+
+    async def _transfer(self, running: RunningGroup, target: Bond) -> None:
+        plan = self._plans[running]
         plan.target, plan.delay = None, min(2 * plan.delay, _MAX_DELAY)
         plan.moved_at = asyncio.get_running_loop().time()
         # After a failure, a later round tries again.

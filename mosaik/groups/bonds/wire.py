@@ -339,6 +339,16 @@ class StatusReply(_Message, frozen=True, tag=41):
     old_key_uses: Annotated[tuple[_Text, ...], Meta(max_length=16)] = ()
 
 
+class DrainTasks(_Message, frozen=True, tag=42):
+    """The sender stops within ``grace_ms``, which ends the quorum. It needs `PROTOCOL_0_12`."""
+
+    grace_ms: Count
+
+
+class TasksDrained(_Message, frozen=True, tag=43):
+    """The reply to `DrainTasks`: the sender runs no task, and starts none while this bond lasts."""
+
+
 SnapshotMessage = (
     SnapshotRequest
     | SnapshotCredit
@@ -374,6 +384,8 @@ BondMessage = (
     | StateDigest
     | StatusRequest
     | StatusReply
+    | DrainTasks
+    | TasksDrained
 )
 
 bond_codec: Codec[BondMessage] = PlainCodec(BondMessage, limit=_MAX_MESSAGE)

@@ -43,8 +43,9 @@ def current_configuration(running: RunningGroup) -> Configuration:
 
 async def leave(running: RunningGroup, *, end_cluster: bool) -> None:
     """Remove this replica from the group permanently and delete its log."""
-    await drain_requests(running)
-    await _request_change(running, lambda token: Leave(token, None, end_cluster), "leave")
+    async with running.task_drain.before_transfer():
+        await drain_requests(running)
+        await _request_change(running, lambda token: Leave(token, None, end_cluster), "leave")
     await running.delete()
 
 
@@ -60,9 +61,10 @@ async def remove(running: RunningGroup, peer: bytes) -> None:
 
 async def transfer(running: RunningGroup, peer: bytes | None) -> None:
     """Transfer leadership to ``peer``, or to a voter of the core's choice."""
-    await _request_change(
-        running, lambda token: TransferLeadership(token, peer, pin=True), "transfer_leadership"
-    )
+    async with running.task_drain.before_transfer():
+        await _request_change(
+            running, lambda token: TransferLeadership(token, peer, pin=True), "transfer_leadership"
+        )
 
 
 async def upgrade(running: RunningGroup) -> int:

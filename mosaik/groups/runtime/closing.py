@@ -1,7 +1,7 @@
 """The graceful close of a running group, when its last handle or its network is closed.
 
-The group keeps serving until its requests have finished and it has handed over its role. Only then is it
-asked to stop. `mosaik.groups.runtime.lifecycle` does the rest, as it does after an error.
+The group keeps serving until its tasks and requests have finished and it has handed over its role. Only then
+is it asked to stop. `mosaik.groups.runtime.lifecycle` does the rest, as it does after an error.
 """
 
 import asyncio
@@ -49,9 +49,13 @@ def close_if_dropped(running: RunningGroup) -> None:
 async def _close_gracefully(running: RunningGroup) -> None:
     if running.has_ended:
         return
-    running.state.draining.set(True)
     try:
-        await running.host.leader.drain()
+        await running.task_drain.close()
+        if running.has_ended:
+            return
+        running.state.draining.set(True)
+        if not running.is_volatile:  # A volatile replica leaves, which makes the quorum smaller.
+            await running.task_drain.before_quorum_ends(running.mesh.statuses)
         await _await_promotion(running)
         await drain_requests(running)
         await running.files.finish(running.stopping)

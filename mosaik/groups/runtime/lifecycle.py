@@ -212,6 +212,7 @@ class RunningGroup:
             on_storage_error=self._on_storage_error,
             on_left=self._on_left,
         )
+        self.task_drain: Final = self._driver.task_drain
         #: The last command in the machine's own durable state, until it is compared with the log.
         self._unverified: LogId | None = None
         if may_be_durable(machine):

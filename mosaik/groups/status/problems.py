@@ -89,12 +89,24 @@ BACKGROUND_PROBLEMS: Final = {
     "periodic_task_failed": (
         "warning",
         "The last run of the periodic task {name} failed with {error}.",
-        "It runs again by itself. The leader's log has the traceback.",
+        "It runs again by itself, unless it hangs. The leader's log has the traceback.",
     ),
     "task_unknown": (
         "warning",
         "The leader's code lacks the task {name}, so its calls and their queues wait.",
         "Deploy code that has a task of that name, or use `mosaik task list` and `mosaik task cancel`.",
+    ),
+    "task_hung": (
+        "warning",
+        "The task {name} does not stop on this node after a timeout or a cancellation. Threads or "
+        "coroutines that still take a slot of its concurrency: {count:,}.",
+        "Restart this node to free them. Give the task's calls timeouts, or declare it with "
+        "process=True, so that it can be killed.",
+    ),
+    "task_delays_node": (
+        "warning",
+        "This node waits for the interpreter lock while these tasks run on threads: {names}.",
+        "Declare a task that computes with process=True.",
     ),
     "tasks_overdue": (
         "warning",
@@ -420,6 +432,11 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if delay := running.port.sharer.delay:
         code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
         yield problem(code, ms=delay.seconds * 1000)
+    if (runner := running.host.leader.task_runner) is not None:
+        for name, count in runner.hung_functions().items():
+            yield problem("task_hung", name=name, count=count)
+        if delay and delay.cause == "threads" and (names := runner.computing_functions()):
+            yield problem("task_delays_node", names=", ".join(names))
 
 
 def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:

@@ -56,6 +56,7 @@ _CHECK_TIMEOUT: Final = 120.0
 #: Seconds for which the command's SIGHUP waits for the successor to catch up.
 _ONLINE_TIMEOUT: Final = 60.0
 #: Seconds until SIGKILL, if the supervisor itself ends the member or the command's processes.
+#: That covers the default ``task_grace_period``. One that is configured is added.
 _STOP_TIMEOUT: Final = 30.0
 #: Seconds between two searches for orphans that have exited.
 _REAP_INTERVAL: Final = 0.5
@@ -85,7 +86,8 @@ def run_host(
         directory=directory, config_file=config_file, arguments=arguments, reloads=reloads
     )
     environ = os.environ | describe_node(config_file, arguments)
-    return asyncio.run(_Supervisor(launch).run(command, environ))
+    grace = config.consensus.task_grace_period or 0.0
+    return asyncio.run(_Supervisor(launch, grace).run(command, environ))
 
 
 def _working_directory() -> str:
@@ -129,7 +131,8 @@ def _resolve_links(path: str) -> str:
 
 
 class _Supervisor:
-    def __init__(self, launch: Launch) -> None:
+    def __init__(self, launch: Launch, task_grace_period: float) -> None:
+        self._member_stop_timeout: Final = _STOP_TIMEOUT + task_grace_period
         self._launch: Final = launch
         self._command: Child
         self._member: MemberProcess
@@ -180,7 +183,7 @@ class _Supervisor:
         await self._command.terminate(_STOP_TIMEOUT)  # A shell may have left the server running.
         if self._is_stopping:
             self._member.send(Request.SHUT_DOWN)
-        await self._member.stop(_STOP_TIMEOUT)
+        await self._member.stop(self._member_stop_timeout)
         return self._command.exited.result() or self._member.exited.result()
 
     def _on_signal(self, signum: int) -> None:
@@ -236,7 +239,7 @@ class _Supervisor:
             )
             return False
         self._member.exited.remove_done_callback(self._on_member_exit)
-        await self._member.stop(_STOP_TIMEOUT)
+        await self._member.stop(self._member_stop_timeout)
         self._children.remove(self._member)
         self._promote(successor)
         successor.send(Request.START)

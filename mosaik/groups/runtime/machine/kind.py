@@ -18,6 +18,7 @@ versions are the same for both kinds, and are not behind this interface.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, Protocol
 
 from mosaik.consensus import Consensus, Submit
@@ -32,6 +33,34 @@ from mosaik.state_machine.protocol.context import ApplyContext
 
 #: Submits a command as a caller on this node would. It raises `Offline`.
 Propose = Callable[[Any], asyncio.Future[Any]]
+
+
+class TaskRunner(Protocol):
+    """The functions of tasks that run on this node."""
+
+    def holding_starts(self) -> AbstractContextManager[None]:
+        """Start no task within this block."""
+        ...
+
+    async def wait_until_idle(self, timeout: float) -> None:
+        """Wait up to so many seconds for the runs to end, unless this node cannot serve as the leader."""
+        ...
+
+    async def drain(self, timeout: float) -> None:
+        """Do `wait_until_idle`, and then hand over the remaining runs. Starts must be held."""
+        ...
+
+    async def close(self, timeout: float) -> None:
+        """Start no task ever again, and `drain`."""
+        ...
+
+    def hung_functions(self) -> dict[str, int]:
+        """Count by name the functions that were told to stop a while ago, and still run."""
+        ...
+
+    def computing_functions(self) -> list[str]:
+        """Return the names of the functions whose threads may hold the interpreter lock."""
+        ...
 
 
 class Upgrade(NamedTuple):
@@ -103,8 +132,9 @@ class Leader(Protocol):
         """Do `schedule_work` after entries were applied."""
         ...
 
-    async def drain(self) -> None:
-        """Finish or hand over the running tasks within a short time, because the group is closing."""
+    @property
+    def task_runner(self) -> TaskRunner | None:
+        """None if the machine declares no task."""
         ...
 
     def on_state_replaced(self) -> None:

@@ -2,7 +2,8 @@
 
 import asyncio
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -11,7 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from mosaik._util.threads import LastingExecutor
+from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
@@ -22,7 +23,11 @@ from mosaik.state_machine.protocol.calls import Command, describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The tasks' own `concurrency` limits the threads.
-_threads: Final = LastingExecutor(sys.maxsize, "mosaik-task")
+_threads: Final = LastingExecutor(sys.maxsize, "mosaik-task", TASK_EXIT_WAIT)
+#: A shorter run counts as this many seconds, so that a trivial function does not seem to compute.
+_SHORTEST_MEASURE: Final = 0.1
+#: A result or an error. A coroutine could not pass on a thread's `StopIteration` by raising it.
+_Ending = tuple[object, BaseException | None]
 
 
 class Execution:
@@ -31,6 +36,9 @@ class Execution:
     Attributes:
         stopped: Done when the function has returned or raised. Its result is the outcome to propose.
         error: The exception of a run that has failed.
+        before_call: Awaited directly before the function is called.
+        is_on_thread: True while a thread runs the function.
+        cpu_share: Afterwards, the share of that time in which the thread has computed.
     """
 
     def __init__(self, runner: Runner, task: TaskState, group: Any) -> None:
@@ -42,25 +50,20 @@ class Execution:
         self._coroutine: asyncio.Task[None] | None = None
         self.stopped: Final[asyncio.Future[FinishRun | FailRun]] = self._loop.create_future()
         self.error: BaseException | None = None
+        self.before_call: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
+        self.is_on_thread = False
+        self.cpu_share: float | None = None
 
     def start(self) -> None:
         """Call the function in a copy of the current context. It does not raise."""
-        runner = self._runner
         if self.task.has_returned:
-            command = TaskStore(runner.rows).command_of(self.task)
+            command = TaskStore(self._runner.rows).command_of(self.task)
             self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
             return
-        try:
-            arguments = runner.read_command(TaskStore(runner.rows).call_of(self.task))
-            call = partial(
-                runner.definition.task_handlers[self.method.call].run, self._run, arguments
-            )
-            if self.method.is_async:
-                self._start_coroutine(call)
-            else:
-                _threads.submit(copy_context().run, self._call_in_thread, call)
-        except Exception as error:  # noqa: BLE001 - a validator may raise anything, and threads run out
-            self._on_raised(error)
+        call = TaskStore(self._runner.rows).call_of(self.task)
+        name = f"mosaik task {self.task.name}"
+        self._coroutine = self._loop.create_task(self._execute(call), name=name)
+        self._coroutine.add_done_callback(self._on_done)
 
     @property
     def is_cancelled(self) -> bool:
@@ -68,7 +71,7 @@ class Execution:
 
     def cancel(self) -> None:
         """Ask the function to stop. A second request would interrupt its cleanup."""
-        if self._coroutine is not None and not self.is_cancelled:
+        if self._coroutine is not None and not (self.is_cancelled or self.is_on_thread):
             self._coroutine.cancel()
         self._run.is_cancelled = True
 
@@ -91,41 +94,58 @@ class Execution:
         # A test's harness gets exact delays.
         return with_jitter(delay_ms, task) if delay_ms and self._runner.is_replica else delay_ms
 
-    def _call_in_thread(self, call: Callable[[], object]) -> None:
+    async def _execute(self, call: bytes) -> None:
         try:
-            report = partial(self._on_returned, call())
-        except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
-            report = partial(self._on_raised, error)
-        with suppress(RuntimeError):  # The event loop may be closed.
-            self._loop.call_soon_threadsafe(report)
-
-    def _start_coroutine(self, call: Callable[[], Any]) -> None:
-        async def await_call() -> None:
-            try:
-                result = await call()
-            except (KeyboardInterrupt, GeneratorExit):
-                raise  # These are meant for the owner of the event loop.
-            except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
-                self._on_raised(error)
-            else:
-                self._on_result(result)
-
-        def on_done(_: object) -> None:
-            if not self.stopped.done():  # It was cancelled before its first step.
-                self._on_raised(asyncio.CancelledError())
-
-        self._coroutine = self._loop.create_task(await_call(), name=f"mosaik task {self.task.name}")
-        self._coroutine.add_done_callback(on_done)
-
-    def _on_returned(self, result: object) -> None:
-        """A decorator can make an ``async def`` look like a plain function, which returns a coroutine."""
-        if not isawaitable(result):
+            result, error = await self._call(call)
+        except (KeyboardInterrupt, GeneratorExit):
+            raise  # These are meant for the owner of the event loop.
+        except BaseException as raised:  # noqa: BLE001 - even `SystemExit` fails only the run
+            result, error = None, raised
+        if error is None:
             self._on_result(result)
-        elif self.is_cancelled and iscoroutine(result):
-            result.close()
-            self._on_raised(asyncio.CancelledError())
         else:
-            self._start_coroutine(lambda: result)
+            self._on_raised(error)
+
+    def _on_done(self, _: object) -> None:
+        if not self.stopped.done():  # It was cancelled before its first step.
+            self._on_raised(asyncio.CancelledError())
+
+    async def _call(self, call: bytes) -> _Ending:
+        runner = self._runner
+        await self.before_call()
+        handler = runner.definition.task_handlers[self.method.call]
+        function = partial(handler.run, self._run, runner.read_command(call))
+        if self.method.is_async:
+            return await function(), None
+        result, error = await self._call_in_thread(function)
+        if not isawaitable(result):
+            return result, error
+        # A decorator can make an ``async def`` look like a plain function, which returns a coroutine.
+        if self.is_cancelled and iscoroutine(result):
+            result.close()
+            raise asyncio.CancelledError
+        return await result, None
+
+    async def _call_in_thread(self, function: Callable[[], object]) -> _Ending:
+        endings = asyncio.Queue[_Ending]()
+
+        def work() -> None:
+            began, began_cpu = time.perf_counter(), time.thread_time()
+            try:
+                ending: _Ending = function(), None
+            except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
+                ending = None, error
+            seconds = max(time.perf_counter() - began, _SHORTEST_MEASURE)
+            self.cpu_share = (time.thread_time() - began_cpu) / seconds
+            with suppress(RuntimeError):  # The event loop may be closed.
+                self._loop.call_soon_threadsafe(endings.put_nowait, ending)
+
+        _threads.submit(copy_context().run, work)
+        self.is_on_thread = True
+        try:
+            return await endings.get()
+        finally:
+            self.is_on_thread = False
 
     def _on_raised(self, error: BaseException) -> None:
         self.stopped.set_result(self.failure(error, is_final=isinstance(error, Rejected)))

@@ -70,8 +70,9 @@ class ReplayLeader:
                 self.follow_leadership()
             self.schedule_work()
 
-    async def drain(self) -> None:
-        pass  # Only a `Machine` has tasks.
+    @property
+    def task_runner(self) -> None:
+        return None  # Only a `Machine` has tasks.
 
     def on_state_replaced(self) -> None:
         self._stop_clock()

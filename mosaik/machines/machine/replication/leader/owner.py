@@ -89,8 +89,9 @@ class MachineLeader:
         if self._port.view is None or not self._port.view.is_leader:
             self._readiness.cancel()
 
-    async def drain(self) -> None:
-        await self._worker.drain()
+    @property
+    def task_runner(self) -> TaskWorker | None:
+        return self._worker if self._runner.definition.tasks else None
 
     def on_applied(self) -> None:
         self.schedule_work()

@@ -7,16 +7,18 @@ they lack: the end of earlier leaders' runs, and the start of due tasks. It call
 its term that appears in them, and proposes the outcome until the run disappears. Every applied entry and
 every due time wakes it, so nothing polls.
 
-A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node.
+A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node,
+and the status names it. `mosaik.groups.runtime.task_drain` has the wait before a stop or a transfer.
 """
 
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from mosaik._util.pacing import Backoff
@@ -25,9 +27,11 @@ from mosaik.errors import Offline
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
+from mosaik.groups.runtime.task_drain import HANDOVER_TIMEOUT
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
 from mosaik.machines.machine.replication.leader.alarm import Alarm
+from mosaik.machines.machine.replication.leader.start_pacer import StartPacer
 from mosaik.machines.machine.replication.leader.tracing import start_traced
 from mosaik.machines.machine.tasks.commands import (
     AdoptTasks,
@@ -47,8 +51,11 @@ from mosaik.machines.machine.tasks.store import (
 
 log = logging.getLogger("mosaik.groups")
 
-#: Seconds for which a closing leader lets its runs finish, and again waits for the log to take the others.
-_CLOSE_GRACE: Final = 1.0
+#: Seconds after which a function that was told to stop counts as hung.
+_HUNG_AFTER: Final = 3.0
+#: The share of its time for which a thread must have computed to be named, and for how many seconds it is.
+_COMPUTING_SHARE: Final = 0.02
+_COMPUTING_REPORTED: Final = 15.0
 #: The first and the longest delay in seconds before an outcome is proposed again.
 _FIRST_RETRY: Final = 0.05
 _LONGEST_RETRY: Final = 5.0
@@ -59,7 +66,7 @@ class _Run:
     """A run of this leader. ``timer`` is its timeout, and later the next proposal of its ``outcome``."""
 
     execution: Execution
-    timer: asyncio.TimerHandle
+    timer: asyncio.TimerHandle | None = None
     outcome: TaskCommand | None = None
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_RETRY, _LONGEST_RETRY))
 
@@ -100,8 +107,12 @@ class TaskWorker:
         self._seen_stamps: dict[str, int] = {}
         self._lull: _Lull | None = None
         self._runs: Final[dict[str, _Run]] = {}
-        #: The functions that have outlived their runs.
-        self._lingering: Final[set[Execution]] = set()
+        #: The functions that have outlived their runs, and since when.
+        self._lingering: Final[dict[Execution, float]] = {}
+        #: By name, when the last run on a thread ended. It is minus infinity if that hardly computed.
+        self._computed_at: Final[dict[str, float]] = {}
+        self._pacer = StartPacer()
+        self._holds = 0
         self._is_closing = False
         self._is_idle: Final = asyncio.Event()
 
@@ -135,7 +146,7 @@ class TaskWorker:
             self._follow_rows(store, leadership.term)
         if self._alarm.is_ringing:
             return
-        if self._is_closing:
+        if self._is_closing or self._holds:
             if not self._runs:
                 self._is_idle.set()
         elif self._has_adopted or self._adopt(store, core):
@@ -182,6 +193,8 @@ class TaskWorker:
         self._lull = _Lull(change_stamp(self._runner.rows), upcoming[0] if upcoming else None)
         if upcoming is not None:
             due_ms, task = upcoming
+            if due_ms <= time_ms and not self._port.is_quorum(lambda _: True):
+                return  # A later leader would commit the start, and count the run as lost.
             self._alarm.poll(task, due_ms - time_ms, now, [StartTasks(core.view.term, slots)])
 
     def _follow_rows(self, store: TaskStore, term: int) -> None:
@@ -205,16 +218,23 @@ class TaskWorker:
     def _begin(self, task: TaskState) -> None:
         port = self._port
         execution = Execution(self._runner, task, port.borrow_handle())
-        timeout = execution.method.options.timeout
-        run = _Run(execution, self._later(timeout, lambda: self._on_timeout(run)))
+        run = _Run(execution)
+        execution.before_call = partial(self._admit, task.id)
         self._runs[task.id] = run
         execution.stopped.add_done_callback(lambda _: port.guarded(partial(self._on_stopped, run)))
-        if not task.has_returned:
-            durations, began = port.activity.task_durations[task.name], self._loop.time()
-            execution.stopped.add_done_callback(
-                lambda _: durations.observe(self._loop.time() - began)
-            )
         port.isolation.run(start_traced, execution, port.traces, self._runner.rows)
+
+    async def _admit(self, id: str) -> None:
+        """Wait until a run may call its function. Its timeout counts from then."""
+        await self._pacer.wait_for_turn()
+        run = self._runs[id]
+        timeout = run.execution.method.options.timeout
+        run.timer = self._later(timeout, partial(self._on_timeout, run))
+        durations = self._port.activity.task_durations[run.execution.task.name]
+        began = self._loop.time()
+        run.execution.stopped.add_done_callback(
+            lambda _: durations.observe(self._loop.time() - began)
+        )
 
     def _later(self, seconds: float, work: Callable[[], None]) -> asyncio.TimerHandle:
         return self._loop.call_later(seconds, self._port.guarded, work)
@@ -224,8 +244,7 @@ class TaskWorker:
 
     def _on_timeout(self, run: _Run) -> None:
         execution = run.execution
-        # A cancelled run keeps its queue until it has stopped. No retry waits for it.
-        if not execution.stopped.done() and not execution.is_cancelled:
+        if not execution.stopped.done():
             timeout = execution.method.options.timeout
             error = TimeoutError(
                 f"the run took more than {timeout:g} s, which is the task's timeout"
@@ -234,8 +253,11 @@ class TaskWorker:
 
     def _on_stopped(self, run: _Run) -> None:
         execution = run.execution
+        if (share := execution.cpu_share) is not None:
+            now = self._loop.time()
+            self._computed_at[execution.task.name] = now if share >= _COMPUTING_SHARE else -inf
         if execution in self._lingering:
-            self._lingering.remove(execution)
+            del self._lingering[execution]
             if self._leadership is not None:
                 self._lull = None
                 self._port.turns.request()
@@ -269,10 +291,11 @@ class TaskWorker:
             repeat_later()
 
     def _stop(self, run: _Run) -> None:
-        run.timer.cancel()
+        if run.timer is not None:
+            run.timer.cancel()
         if not run.execution.stopped.done():
             run.execution.cancel()
-            self._lingering.add(run.execution)
+            self._lingering.setdefault(run.execution, self._loop.time())
 
     def _forget(self, id: str) -> None:
         self._stop(self._runs.pop(id))
@@ -294,19 +317,52 @@ class TaskWorker:
         name = self._port.name
         log.log(level, template, name, message, task.runs, sequel, exc_info=error, extra=extra)
 
-    # -- closing ------------------------------------------------------------------------------------
+    # -- `TaskRunner` -------------------------------------------------------------------------------
 
-    async def drain(self) -> None:
-        """Start nothing more. Let the runs finish, and hand over those that take longer."""
+    def hung_functions(self) -> dict[str, int]:
+        limit = self._loop.time() - _HUNG_AFTER
+        return Counter(each.task.name for each, since in self._lingering.items() if since <= limit)
+
+    def computing_functions(self) -> list[str]:
+        limit = self._loop.time() - _COMPUTING_REPORTED
+        measured = {name for name, at in self._computed_at.items() if at > limit}
+        executions = (*self._lingering, *(run.execution for run in self._runs.values()))
+        running = {each.task.name for each in executions if each.is_on_thread}
+        return sorted(measured | {name for name in running if self._computed_at.get(name) != -inf})
+
+    @contextmanager
+    def holding_starts(self) -> Generator[None]:
+        self._holds += 1
+        self._lull = None
+        try:
+            yield
+        finally:
+            self._holds -= 1
+            if self._leadership is not None:
+                self._port.turns.request()
+
+    async def close(self, timeout: float) -> None:
         self._is_closing = True
-        await self._wait_until_idle()
+        self._lull = None
+        await self.drain(timeout)
+
+    async def drain(self, timeout: float) -> None:
+        await self.wait_until_idle(timeout)
         for run in self._runs.values():
             if run.outcome is None:
-                self._conclude(run, HandOverRun(run.execution.task.id, run.execution.task.runs))
-        await self._wait_until_idle()
+                task = run.execution.task
+                if self._port.failures.is_news((task.name, HandOverRun)):
+                    template = (
+                        "%s: task %s is interrupted after task_grace_period, and will run again"
+                    )
+                    log.warning(template, self._port.name, task.name)
+                self._conclude(run, HandOverRun(task.id, task.runs))
+        await self.wait_until_idle(HANDOVER_TIMEOUT)
 
-    async def _wait_until_idle(self) -> None:
-        if self._leadership is not None and (self._runs or self._alarm.is_ringing):
+    async def wait_until_idle(self, timeout: float) -> None:
+        can_serve = self._leadership is not None and not self._port.fenced.value
+        if can_serve and (self._runs or self._alarm.is_ringing):
             self._is_idle.clear()
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._is_idle.wait(), _CLOSE_GRACE)
+                async with asyncio.timeout(timeout):
+                    await self._is_idle.wait()
