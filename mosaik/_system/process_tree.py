@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from mosaik._system.descriptors import track_socket
 from mosaik._system.signals import STOP_SIGNALS, on_signals
 
 if sys.platform == "win32":
@@ -57,6 +58,10 @@ if sys.platform == "win32":
                 process.wait()
                 raise
             return process
+
+        def spawn_worker(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
+            """Start a command that does nothing before its first input. Its input and output are pipes."""
+            return self.spawn(command, os.environ, stdio=subprocess.PIPE)
 
         def signal_command(self, signum: int) -> None:
             """Do nothing, because the console has sent its signal to the command too."""
@@ -126,6 +131,21 @@ else:
                 preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid()),  # noqa: PLW1509 - takes no lock
             )
             self._session = process.pid
+            return process
+
+        def spawn_worker(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
+            """Start a command that does nothing before its first input. Its input and output are pipes.
+
+            Unlike `spawn`, this runs no Python code after the fork, so a node with threads can use it.
+            """
+            assert self._watchdog.stdin is not None
+            pipe = self._watchdog.stdin.fileno()
+            track_socket(pipe)  # The copy in a forked child would hide the end of this process.
+            process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+            )
+            self._session = process.pid
+            os.write(pipe, b"%d\n" % process.pid)
             return process
 
         def _forward(self, signum: int) -> None:

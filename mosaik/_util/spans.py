@@ -75,6 +75,23 @@ def leave_span() -> None:
             context.attach(context.Context())
 
 
+def active_context() -> bytes:
+    """Return the trace context of the active span."""
+    if has_span():
+        with _contained:
+            return _encode(sys.modules[_API].get_current_span().get_span_context())
+    return b""
+
+
+def enter_context(encoded: bytes) -> None:
+    """Make a span of another process active in the current context variables."""
+    if encoded:
+        with _contained:
+            from opentelemetry import context
+
+            context.attach(_decode(encoded))
+
+
 def is_valid_context(context: bytes) -> bool:
     """Return True if the bytes are a trace context."""
     return _IDS_SIZE <= len(context) <= MAX_CONTEXT and any(context[:16]) and any(context[16:24])

@@ -22,6 +22,7 @@ from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
+from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.sweeps.planning import awaited_sweep
 from mosaik.machines.machine.sweeps.slices import Pace
 from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, sweeps_in
@@ -311,6 +312,8 @@ class MachineHarness(Generic[C, Q, R]):
         fails, that is recorded as in a group, and then raised. `advance` to the retry, and call this again.
         Delays have no jitter here.
 
+        A task with ``process=True`` runs in a real child process, which does not see the mocks of a test.
+
         Args:
             limit: The most runs.
 
@@ -329,22 +332,32 @@ class MachineHarness(Generic[C, Q, R]):
 
     async def run_tasks_async(self, limit: int | None = None) -> int:
         """Do `run_tasks` on the running event loop."""
-        for count in range(_MAX_RUNS if limit is None else limit):
-            if self._runner is None or not await self._run_next_task(self._runner):
-                return count
+        if self._runner is None:
+            return 0
+        pool = ProcessPool.acquire(self._runner.definition)
+        try:
+            for count in range(_MAX_RUNS if limit is None else limit):
+                if not await self._run_next_task(self._runner, pool):
+                    return count
+        finally:
+            await asyncio.gather(*pool.release())
         if limit is None:
             raise ConfigError(f"tasks are still due after {_MAX_RUNS:,} runs; pass limit=")
         return limit
 
-    async def _run_next_task(self, runner: Runner) -> bool:
+    async def _run_next_task(self, runner: Runner, pool: ProcessPool) -> bool:
         if self._outcome is None:
             start: Any = StartTasks(1, dict.fromkeys(runner.definition.tasks, 1), limit=1)
             if not self.execute(start):
                 return False
             group = HarnessGroup(self._execute_with_index, self.query)
-            execution = Execution(runner, next(TaskStore(runner.rows).running()), group)
+            execution = Execution(runner, next(TaskStore(runner.rows).running()), group, pool)
             self._isolated(execution.start)
-            outcome: Any = await execution.stopped
+            try:
+                outcome: Any = await asyncio.shield(execution.stopped)
+            except asyncio.CancelledError:
+                execution.cancel()
+                raise
             if execution.error is not None:
                 self._execute_without_caller(outcome)
                 raise execution.error

@@ -491,5 +491,11 @@ def runner_of(machine: StateMachine[Any, Any, Any]) -> Runner | None:
     return machine._mosaik_runner if isinstance(machine, Machine) else None  # pyright: ignore[reportPrivateUsage]
 
 
+def definition_of(cls: Any, types: tuple[Any, ...]) -> Definition:
+    """Return the definition with this `Definition.origin`."""
+    definition: Definition = cls._Machine__define(types)
+    return definition
+
+
 def _tuple_of(*types: Any) -> Any:
     return tuple.__class_getitem__(types)

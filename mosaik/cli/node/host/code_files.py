@@ -14,15 +14,13 @@ content is unknown, and the file counts as changed. That may cost a restart, but
 
 import hashlib
 import os
-import sys
 import time
-from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import cache_from_source
 from threading import Lock
 from typing import Final, NamedTuple
 
-_STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
+from mosaik._util.application import files_of_children, module_files
 
 
 class Stamp(NamedTuple):
@@ -53,7 +51,7 @@ class CodeFiles:
         """Return the files that differ from the code that runs. This call blocks."""
         with self._lock:
             previous_ns, self._scanned_ns = self._scanned_ns, time.time_ns()
-            for path in {*_module_files()} - self._imported.keys():
+            for path in {*module_files(), *files_of_children} - self._imported.keys():
                 digest = self._read(path)[1]
                 is_unknown = previous_ns <= _stamp(path).written_ns <= time.time_ns()
                 self._imported[path] = None if is_unknown else digest
@@ -74,18 +72,6 @@ class CodeFiles:
             if known is not None and known[1] != digest:
                 _discard_bytecode(path)
         return self._on_disk[path]
-
-
-def _module_files() -> Iterator[str]:
-    for name, module in sys.modules.copy().items():
-        with suppress(AttributeError):
-            # `getattr` would make a lazy module load itself.
-            path = object.__getattribute__(module, "__file__")
-            has_standard_name = name.partition(".")[0] in sys.stdlib_module_names
-            if isinstance(path, str) and not (
-                has_standard_name and path.startswith(_STANDARD_LIBRARY)
-            ):
-                yield path
 
 
 def _discard_bytecode(path: str) -> None:

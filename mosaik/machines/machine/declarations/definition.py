@@ -131,6 +131,8 @@ class Definition:
         tasks: Mapping[str, TaskMethod],
         arguments: tuple[Any, ...] = (),
     ) -> None:
+        #: From these, another process gets the same definition; see `definition_of`.
+        self.origin: Final = cls, arguments
         self._bindings = bind_variables(cls, arguments)
         self._name = cls.__name__
         self._version = version

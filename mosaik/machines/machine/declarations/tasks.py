@@ -8,6 +8,7 @@ timers do.
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Awaitable, Callable
 from functools import partial, update_wrapper
 from math import ceil, inf
@@ -41,6 +42,8 @@ R = TypeVar("R", bound=Command[Any] | Awaitable[Command[Any] | None] | None)
 
 _ATTEMPTS: Final = 10
 _MAX_CONCURRENCY: Final = 1000
+#: A container may see all the cores of its host, but not have the memory for so many processes.
+_MAX_DEFAULT_PROCESSES: Final = 4
 _MAX_NAME: Final = 100
 
 
@@ -54,6 +57,7 @@ class TaskOptions(NamedTuple):
     #: The milliseconds of `every`, the calendar schedule, or 0.
     period: int | Cron
     on_failure: Callable[..., Command[Any]] | None
+    process: bool
 
     def retry_ms(self, failures: int, error: BaseException, *, is_periodic: bool) -> int | None:
         """Return the delay after so many failures, or None if the attempts are used up."""
@@ -279,6 +283,7 @@ def task(
     cron: str | None = None,
     timezone: str | None = None,
     on_failure: Callable[..., Command[Any]] | None = None,
+    process: bool = False,
 ) -> _TaskDecorator: ...
 def task(
     function: Any = None,
@@ -293,6 +298,7 @@ def task(
     cron: str | None = None,
     timezone: str | None = None,
     on_failure: Callable[..., Command[Any]] | None = None,
+    process: bool = False,
 ) -> Any:
     """Declare a function that a command enqueues, and that the leader runs after the commit.
 
@@ -323,12 +329,17 @@ def task(
         on_failure: Gets the last error as "Class: text" and then the task's arguments, and returns a command.
             The entry that fails the task applies that, and ends the task. If the command fails, the task is
             kept as failed. It is not used for a task that has returned or was cancelled.
+        process: Whether the function runs in a child process, which imports the machine's module. Use it for
+            one that computes, or may hang or crash. A timeout or a cancellation kills the process.
+            ``concurrency`` limits the processes. It then defaults to one less than the cores, from 1 to 4.
 
     Raises:
         ConfigError: An option or the function's signature is invalid.
     """
+    if type(process) is not bool:
+        raise ConfigError(f"process must be True or False, not {process!r}")
     if concurrency is None:
-        concurrency = 20 if every is None and cron is None else 1
+        concurrency = _default_concurrency(process=process) if every is None and cron is None else 1
     if attempts is not None and (type(attempts) is not int or attempts < 1):
         raise ConfigError(f"attempts must be an integer from 1, not {attempts!r}")
     if type(concurrency) is not int or not 1 <= concurrency <= _MAX_CONCURRENCY:
@@ -340,7 +351,7 @@ def task(
     period = _calendar(cron, timezone, every_ms) or every_ms
     backoff_ms = _milliseconds(duration("backoff", backoff, least=0))
     options = TaskOptions(
-        attempts, duration("timeout", timeout), backoff_ms, concurrency, period, on_failure
+        attempts, duration("timeout", timeout), backoff_ms, concurrency, period, on_failure, process
     )
 
     def decorate(function: Any) -> Any:
@@ -357,6 +368,11 @@ def _calendar(cron: str | None, timezone: str | None, every_ms: int) -> Cron | N
     if every_ms:
         raise ConfigError("a task has one schedule; pass either every or cron")
     return check_cron(cron, "UTC" if timezone is None else timezone)
+
+
+def _default_concurrency(*, process: bool) -> int:
+    spare_cores = max(1, (os.cpu_count() or 1) - 1)
+    return min(spare_cores, _MAX_DEFAULT_PROCESSES) if process else 20
 
 
 def _milliseconds(duration: float) -> int:

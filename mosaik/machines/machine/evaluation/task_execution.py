@@ -12,12 +12,15 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from mosaik._util.spans import active_context
 from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.processes.messages import Call, Raised, Returned
+from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
 from mosaik.machines.machine.tasks.retry import with_jitter
-from mosaik.machines.machine.tasks.run import LiveRun
+from mosaik.machines.machine.tasks.run import LiveRun, with_group
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.state_machine.protocol.calls import Command, describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
@@ -41,7 +44,10 @@ class Execution:
         cpu_share: Afterwards, the share of that time in which the thread has computed.
     """
 
-    def __init__(self, runner: Runner, task: TaskState, group: Any) -> None:
+    def __init__(self, runner: Runner, task: TaskState, group: Any, pool: ProcessPool) -> None:
+        self._pool = pool
+        #: What a child process has raised, if it has.
+        self._raised: Raised | None = None
         self.task: Final = task
         self.method: Final = runner.definition.tasks[task.name]
         self._runner = runner
@@ -82,10 +88,13 @@ class Execution:
         self.error = error
         retry_ms = None if is_final else self._retry_ms(error)
         site = ErrorSite.of(error, self._runner.node_label(), None, is_restricted=False)
+        if self._raised is not None:
+            site = ErrorSite(site.node, None, self._raised.frames)
+            error.__cause__ = site.as_cause()
         outcome = FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms, site)
         if not TaskStore(self._runner.rows).is_converted:
             return outcome
-        is_in_doubt = isinstance(error, TimeoutError)
+        is_in_doubt = isinstance(error, TimeoutError | ChildProcessError)
         return replace(outcome, is_in_doubt=is_in_doubt, has_returned=has_returned)
 
     def _retry_ms(self, error: BaseException) -> int | None:
@@ -111,6 +120,8 @@ class Execution:
             self._on_raised(asyncio.CancelledError())
 
     async def _call(self, call: bytes) -> _Ending:
+        if self.method.options.process:
+            return await self._call_in_process(call)
         runner = self._runner
         await self.before_call()
         handler = runner.definition.task_handlers[self.method.call]
@@ -125,6 +136,21 @@ class Execution:
             result.close()
             raise asyncio.CancelledError
         return await result, None
+
+    async def _call_in_process(self, call: bytes) -> _Ending:
+        codec, group = self._runner.definition.command_codec, self._run.group
+
+        async def make_call() -> Call:
+            await self.before_call()
+            # The child does not know the record under which the stored call must be read.
+            current = codec.encode(self._runner.read_command(call))
+            return Call(with_group(self._run, None), current, group.node_name, active_context())
+
+        reply = await self._pool.run(self.task.name, make_call, group)
+        if isinstance(reply, Raised):
+            self._raised = reply
+            return (reply, None) if reply.is_in_result else (None, reply.rebuild())
+        return None if reply.value is None else reply, None
 
     async def _call_in_thread(self, function: Callable[[], object]) -> _Ending:
         endings = asyncio.Queue[_Ending]()
@@ -160,6 +186,10 @@ class Execution:
             self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
 
     def _encode(self, result: object) -> bytes:
+        if isinstance(result, Raised):
+            raise result.rebuild()
+        if isinstance(result, Returned):  # The child may have imported newer code than this.
+            result = self._runner.definition.command_codec.decode(result.value)
         kind = type(result).__name__
         if not issubclass(type(result), Command):
             raise CodecError(

@@ -61,7 +61,8 @@ class TaskRun:
         """The group on this node, for example to query the state. Closing it has no effect.
 
         In a plain function, it has `query` and `execute`, which block and need no ``await``. Annotate the
-        run as `mosaik.blocking.TaskRun` to tell a type checker so.
+        run as `mosaik.blocking.TaskRun` to tell a type checker so. With ``process=True``, an ``async def``
+        has only those two as well, and awaits them.
         """
         if self._group is None:
             raise ConfigError("this TaskRun has no group; run the task through MachineHarness")
@@ -70,6 +71,11 @@ class TaskRun:
 
     def __repr__(self) -> str:
         return f"TaskRun({self.id!r}, attempt={self.attempt})"
+
+
+def with_group(run: TaskRun, group: Any) -> TaskRun:
+    """Return a copy of a run with another group. With None, it can go to another process."""
+    return TaskRun(run.id, run.attempt, group, run.scheduled_at)
 
 
 class LiveRun(TaskRun):

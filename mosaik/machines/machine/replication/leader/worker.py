@@ -30,6 +30,7 @@ from mosaik.groups.runtime.port import CorePort, LeaderTerm
 from mosaik.groups.runtime.task_drain import HANDOVER_TIMEOUT
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
+from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.replication.leader.alarm import Alarm
 from mosaik.machines.machine.replication.leader.start_pacer import StartPacer
 from mosaik.machines.machine.replication.leader.tracing import start_traced
@@ -113,6 +114,8 @@ class TaskWorker:
         self._computed_at: Final[dict[str, float]] = {}
         self._pacer = StartPacer()
         self._holds = 0
+        #: Held from the first run of a term to the end of that term.
+        self._pool: ProcessPool | None = None
         self._is_closing = False
         self._is_idle: Final = asyncio.Event()
 
@@ -129,6 +132,9 @@ class TaskWorker:
             for id in [*self._runs]:
                 self._forget(id)
             self._is_idle.set()
+            if self._pool is not None:
+                self._pool.release()
+                self._pool = None
 
     def poll(self, core: Consensus) -> None:
         """At the leader, start and stop functions, and propose what is due. The state must be readable."""
@@ -217,7 +223,8 @@ class TaskWorker:
 
     def _begin(self, task: TaskState) -> None:
         port = self._port
-        execution = Execution(self._runner, task, port.borrow_handle())
+        self._pool = self._pool or ProcessPool.acquire(self._runner.definition)
+        execution = Execution(self._runner, task, port.borrow_handle(), self._pool)
         run = _Run(execution)
         execution.before_call = partial(self._admit, task.id)
         self._runs[task.id] = run

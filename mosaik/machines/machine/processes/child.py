@@ -1,0 +1,159 @@
+"""The program of a child process."""
+
+import asyncio
+import faulthandler
+import os
+import pickle
+import signal
+import sys
+from collections.abc import Awaitable
+from contextlib import suppress
+from contextvars import copy_context
+from inspect import isawaitable
+from multiprocessing import current_process
+from pathlib import Path
+from threading import RLock
+from types import ModuleType
+from typing import Any, Final
+
+from mosaik._system.descriptors import track_socket
+from mosaik._system.signals import STOP_SIGNALS, reset_signals_after_fork
+from mosaik._util.application import module_files
+from mosaik._util.spans import enter_context
+from mosaik.errors import GroupTerminated
+from mosaik.machines.machine.base import definition_of
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.processes.messages import (
+    GREETING,
+    MAIN_ALIAS,
+    PROCESS_NAME,
+    Call,
+    GroupCall,
+    Prepare,
+    Raised,
+    Returned,
+    encode,
+    read_frame,
+    write_frame,
+)
+from mosaik.machines.machine.tasks.run import with_group
+
+
+class _Node:
+    """The pipes to the node. They come as standard input and output, which the application must not use."""
+
+    def __init__(self) -> None:
+        self._input: Final = os.fdopen(os.dup(0), "rb", closefd=False)
+        self._output: Final = os.fdopen(os.dup(1), "wb", closefd=False)
+        track_socket(self._output.fileno())  # The copy in a forked child would hide a crash.
+        with open(os.devnull, "rb") as null:
+            os.dup2(null.fileno(), 0)
+        os.dup2(2, 1)
+        sys.stdout = sys.stderr
+        self._reported_files: set[str] = set()
+        self._module_count = 0
+        self._output.write(b"\n" + GREETING)
+        self._output.flush()
+
+    def receive(self) -> Any:
+        return pickle.loads(read_frame(self._input))  # noqa: S301 - it comes from the parent
+
+    def send(self, message: object) -> None:
+        count = len(sys.modules)
+        files = set[str]() if count == self._module_count else {*module_files()}
+        write_frame(self._output, encode((message, files - self._reported_files)))
+        self._reported_files |= files
+        self._module_count = count
+
+
+class _Group:
+    """The ``run.group`` of one run. Its methods block, except on the event loop of an ``async def``."""
+
+    def __init__(self, node: _Node, node_name: str) -> None:
+        self.node_name: Final = node_name
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._node: _Node | None = node
+        self._turn: Final = RLock()
+
+    def query(self, *arguments: Any, **options: Any) -> Any:
+        return self._call(GroupCall("query", arguments, options))
+
+    def execute(self, *arguments: Any, **options: Any) -> Any:
+        return self._call(GroupCall("execute", arguments, options))
+
+    def detach(self) -> None:
+        """Keep a thread that the function has left behind from taking the messages of the next run."""
+        with self._turn:
+            self._node = None
+
+    def _call(self, call: GroupCall) -> Any:
+        with suppress(RuntimeError):  # No event loop is running.
+            if (loop := asyncio.get_running_loop()) is self.loop:
+                return loop.run_in_executor(None, self._exchange, call)
+        return self._exchange(call)
+
+    def _exchange(self, call: GroupCall) -> Any:
+        with self._turn:
+            if self._node is None:
+                raise GroupTerminated("the run has ended; use run.group before the task returns")
+            self._node.send(call)
+            reply = self._node.receive()
+        if isinstance(reply, Raised):
+            raise reply.rebuild()
+        return reply.value
+
+
+def main() -> None:
+    """Run the node's calls until it closes the pipes."""
+    node = _Node()
+    current_process().name = PROCESS_NAME
+    faulthandler.enable()
+    # An init system may signal every process of a service. The node decides when a run must end.
+    for signum in STOP_SIGNALS:
+        signal.signal(signum, lambda *_: None)
+    reset_signals_after_fork()
+    with suppress(EOFError, BrokenPipeError):
+        try:
+            definition = _prepare(node.receive())
+        except BaseException as error:  # noqa: BLE001 - an import may raise anything
+            node.send(Raised.of(error))
+            return
+        node.send(Returned(None))
+        while True:
+            node.send(copy_context().run(_run, node, definition, node.receive()))
+
+
+def _prepare(preparation: Prepare) -> Definition:
+    sys.argv = preparation.argv
+    for call in preparation.setup_calls:
+        call()
+    if preparation.script is not None:
+        path, package = preparation.script
+        module = sys.modules["__main__"] = sys.modules[MAIN_ALIAS] = ModuleType(MAIN_ALIAS)
+        vars(module).update(__file__=path, __package__=package)
+        exec(compile(Path(path).read_bytes(), path, "exec"), vars(module))  # noqa: S102 - an import
+    return definition_of(*pickle.loads(preparation.origin))  # noqa: S301 - it comes from the parent
+
+
+def _run(node: _Node, definition: Definition, call: Call) -> Returned | Raised:
+    enter_context(call.trace_context)
+    group = _Group(node, call.node_name)
+    try:
+        arguments: object = definition.command_codec.decode(call.call)
+        handler = definition.task_handlers[type(arguments)]
+        result = handler.run(with_group(call.run, group), arguments)
+        if isawaitable(result):
+            result = asyncio.run(_await(result, group))
+    except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
+        return Raised.of(error)
+    finally:
+        group.detach()
+    try:
+        return Returned(None if result is None else definition.encode_call(result, "return")[0])
+    except Exception as error:  # noqa: BLE001 - the encoder of a registered type may raise anything
+        return Raised.of(error, is_in_result=True)
+
+
+async def _await(result: Awaitable[object], group: _Group) -> object:
+    group.loop = asyncio.get_running_loop()
+    return await result

@@ -1,0 +1,150 @@
+"""`ChildProcess`, the node's side of one child."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from multiprocessing import current_process
+from pathlib import Path
+from typing import Any, Final
+
+from mosaik._system.process_tree import ProcessTree
+from mosaik._util.application import files_of_children, setup_calls
+from mosaik._util.threads import LastingExecutor
+from mosaik.errors import CodecError, ConfigError
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.processes.messages import (
+    GREETING,
+    PROCESS_NAME,
+    Prepare,
+    Raised,
+    decode_without_imports,
+    encode,
+    read_frame,
+    write_frame,
+)
+
+_PROGRAM: Final = (
+    f"import sys; sys.path[:] = sys.argv[1:]; from {__package__}.child import main; main()"
+)
+#: Seconds in which a child may exit by itself, and so flush its logs and spans.
+_EXIT_TIMEOUT: Final = 1.0
+_MAX_LINE: Final = 1 << 16
+
+
+class ChildProcess:
+    """One child. All that can block runs on one thread, in the order of the calls."""
+
+    def __init__(self) -> None:
+        self._thread: Final = LastingExecutor(1, "mosaik-task-pipe", 2 * _EXIT_TIMEOUT)
+        self._loop: Final = asyncio.get_running_loop()
+        self._tree: ProcessTree | None = None
+        self._process: subprocess.Popen[bytes] | None = None
+        self._is_killed = False
+
+    @property
+    def is_alive(self) -> bool:
+        return self._process is not None and self._process.poll() is None
+
+    async def start(self, definition: Definition) -> Any:
+        """Start the process, and return its reply to `Prepare`."""
+        return await self._loop.run_in_executor(self._thread, self._start, definition)
+
+    async def exchange(self, message: object) -> Any:
+        """Send a message and return the reply. Raise `ChildProcessError` if the process ends instead."""
+        return await self._loop.run_in_executor(self._thread, self._exchange, message)
+
+    def kill(self) -> None:
+        self._is_killed = True
+        if self._process is not None:
+            self._process.kill()
+
+    def close(self) -> asyncio.Future[None]:
+        """End the process and its descendants. The result need not be awaited."""
+        return asyncio.shield(self._loop.run_in_executor(self._thread, self._close))
+
+    def _start(self, definition: Definition) -> Any:
+        preparation = _preparation(definition)
+        command = [_interpreter(), "-c", _PROGRAM, *map(str, sys.path)]
+        self._tree = ProcessTree()
+        self._process = process = self._tree.spawn_worker(command)
+        if self._is_killed:
+            process.kill()
+        assert process.stdout is not None
+        while process.stdout.readline(_MAX_LINE) not in (GREETING, b""):
+            pass
+        return self._exchange(preparation)
+
+    def _exchange(self, message: object) -> Any:
+        process = self._process
+        assert process is not None
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            data = encode(message)
+        except CodecError as error:  # It is the result of a query, so the function gets the error.
+            data = encode(Raised.of(error))
+        try:
+            write_frame(process.stdin, data)
+            data = read_frame(process.stdout)
+        except (OSError, EOFError):
+            self._close()
+            raise ChildProcessError(_describe_exit(process.wait())) from None
+        reply, files = decode_without_imports(data)
+        files_of_children.update(files)
+        return reply
+
+    def _close(self) -> None:
+        tree, self._tree = self._tree, None
+        if tree is None:
+            return
+        if (process := self._process) is not None:
+            for pipe in filter(None, (process.stdin, process.stdout)):
+                with suppress(OSError):
+                    pipe.close()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(_EXIT_TIMEOUT)
+            tree.kill()
+            process.wait()
+        tree.close()
+
+
+def _describe_exit(status: int) -> str:
+    how = f"exited with status {status}"
+    if status < 0:
+        how = f"was ended by signal {-status} ({signal.strsignal(-status)})"
+    return f"the task's process {how}"
+
+
+def _interpreter() -> str:
+    path = sys.executable
+    if getattr(sys, "frozen", False) or not path or "uwsgi" in os.path.basename(path):
+        raise ConfigError(
+            f"a task with process=True needs a Python interpreter, and {path!r} is none. Run the "
+            "member as `mosaik node`, or remove the option"
+        )
+    return path
+
+
+def _preparation(definition: Definition) -> Prepare:
+    """Say how a child finds the machine, or raise `ConfigError` if it could not."""
+    machine = definition.origin[0]
+    refusal = ConfigError(
+        f"a task with process=True must import {machine.__qualname__}. Define that at the top level "
+        'of a file, and put what starts the program under `if __name__ == "__main__":`'
+    )
+    if current_process().name == PROCESS_NAME:  # Each child would start another.
+        raise refusal
+    script = None
+    if machine.__module__ == "__main__":
+        main = sys.modules["__main__"]
+        path = Path(getattr(main, "__file__", ""))
+        if not path.is_file() or b"__main__" not in path.read_bytes():
+            raise refusal
+        script = str(path), main.__package__
+    try:
+        return Prepare(sys.argv, setup_calls, script, encode(definition.origin))
+    except CodecError as error:
+        raise refusal from error

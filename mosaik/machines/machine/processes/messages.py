@@ -1,0 +1,140 @@
+"""What a node and a child process say to each other. They trust each other, so they use `pickle`."""
+
+import pickle
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from io import BytesIO
+from typing import IO, Any, Final, NamedTuple, Self
+
+from mosaik.errors import CodecError, Rejected
+from mosaik.machines.machine.tasks.retry import Retry
+from mosaik.machines.machine.tasks.run import TaskRun
+from mosaik.state_machine.protocol.calls import describe_error, text_of
+from mosaik.state_machine.protocol.error_site import format_frames
+
+#: The child's output up to this line is no message. A `sitecustomize` may have printed it.
+GREETING: Final = b"mosaik task process\n"
+#: A child's `multiprocessing.current_process` has this name.
+PROCESS_NAME: Final = "mosaik-task"
+#: The name of the node's main module in a child. It is that of `multiprocessing`, which libraries know.
+MAIN_ALIAS: Final = "__mp_main__"
+_MAX_MESSAGE: Final = 256 << 20
+_LENGTH_SIZE: Final = 4
+
+
+class Prepare(NamedTuple):
+    """The first message. The reply is `Returned` or `Raised`.
+
+    Attributes:
+        script: The path and the package of the main module, if that defines the machine.
+        origin: The encoded `Definition.origin`. Decoding it imports the application.
+    """
+
+    argv: list[str]
+    setup_calls: list[Callable[[], None]]
+    script: tuple[str, str | None] | None
+    origin: bytes
+
+
+class Call(NamedTuple):
+    """A run. The child sends any number of `GroupCall`, and then `Returned` or `Raised`."""
+
+    run: TaskRun
+    call: bytes
+    node_name: str
+    trace_context: bytes
+
+
+class GroupCall(NamedTuple):
+    """A call of ``run.group``. The reply is `Returned` or `Raised`."""
+
+    method: str
+    arguments: tuple[Any, ...]
+    options: dict[str, Any]
+
+
+class Returned(NamedTuple):
+    """A result. That of a run is an encoded command, or None."""
+
+    value: Any
+
+
+class Raised(NamedTuple):
+    """An exception. ``is_in_result`` is True if the function has returned something that is invalid."""
+
+    encoded: bytes
+    name: str
+    text: str
+    frames: str
+    is_rejection: bool
+    is_in_result: bool
+    retry_after: float | None
+
+    @classmethod
+    def of(cls, error: BaseException, *, is_in_result: bool = False) -> Self:
+        encoded = b""
+        with suppress(CodecError):
+            encoded = encode(error)
+        name, frames = type(error).__name__, format_frames(error)
+        after = error.after if isinstance(error, Retry) else None
+        return cls(
+            encoded, name, text_of(error), frames, isinstance(error, Rejected), is_in_result, after
+        )
+
+    def rebuild(self) -> BaseException:
+        """Return a copy. Many exceptions cannot be unpickled; those keep only their name and text."""
+        with suppress(Exception):
+            copy: BaseException = decode_without_imports(self.encoded)
+            if text_of(copy) == self.text:
+                return copy
+        if self.retry_after is not None:
+            return Retry(self.retry_after)
+        base = Rejected if self.is_rejection else Exception
+        stand_in: BaseException = type(self.name, (base,), {})(self.text)
+        return stand_in
+
+
+class _Unpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str, /) -> Any:
+        module = "__main__" if module == MAIN_ALIAS else module
+        if module not in sys.modules:
+            raise CodecError(f"{module}.{name} is not among the types of the machine")
+        return super().find_class(module, name)
+
+
+def decode_without_imports(data: bytes) -> Any:
+    """Decode a value, but load no library into the node that the application has kept out of it."""
+    return _Unpickler(BytesIO(data)).load()
+
+
+def encode(value: object) -> bytes:
+    """Pickle a value, or raise `CodecError`."""
+    try:
+        data = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+    except Exception as error:
+        raise CodecError(
+            f"a value cannot pass between a task's process and its node: {describe_error(error)}. "
+            "Use types that pickle supports"
+        ) from error
+    if len(data) > _MAX_MESSAGE:
+        raise CodecError(
+            f"at most {_MAX_MESSAGE >> 20} MiB can pass between a task's process and its node at "
+            "once. Send it in parts"
+        )
+    return data
+
+
+def write_frame(pipe: IO[bytes], data: bytes) -> None:
+    """Send an encoded message, preceded by its length."""
+    pipe.write(len(data).to_bytes(_LENGTH_SIZE))
+    pipe.write(data)
+    pipe.flush()
+
+
+def read_frame(pipe: IO[bytes]) -> bytes:
+    """Return an encoded message, or raise `EOFError` if the other process has gone."""
+    size = int.from_bytes(pipe.read(_LENGTH_SIZE))
+    if not 0 < size <= _MAX_MESSAGE or len(data := pipe.read(size)) < size:
+        raise EOFError
+    return data

@@ -1,0 +1,99 @@
+"""`ProcessPool`, which reuses the child processes of a machine, and limits their number."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from mosaik.machines.machine.declarations.definition import Definition
+from mosaik.machines.machine.processes.handle import ChildProcess
+from mosaik.machines.machine.processes.messages import Call, GroupCall, Raised, Returned
+
+#: Seconds in which a child must import the application, and after which an unused one ends.
+_START_TIMEOUT: Final = 120.0
+_IDLE_TIMEOUT: Final = 300.0
+
+
+class ProcessPool:
+    """The children of all groups with one machine on one event loop.
+
+    Each function takes at most its ``concurrency`` of them, however many groups the node leads.
+    """
+
+    def __init__(self, definition: Definition) -> None:
+        self._definition = definition
+        self._slots = {
+            name: asyncio.Semaphore(it.options.concurrency) for name, it in definition.tasks.items()
+        }
+        #: With the timer that ends each. The last one is used first, so that a surplus expires.
+        self._idle: dict[ChildProcess, asyncio.TimerHandle] = {}
+        self._users = 0
+
+    @staticmethod
+    def acquire(definition: Definition) -> "ProcessPool":
+        """Return the running loop's pool. Call `release` after the last run has ended or was cancelled."""
+        pool = _pools.setdefault((asyncio.get_running_loop(), definition), ProcessPool(definition))
+        pool._users += 1
+        return pool
+
+    def release(self) -> list[asyncio.Future[None]]:
+        """End the children if the pool has no other user. Return a future for the end of each."""
+        self._users -= 1
+        return [] if self._users else [self._retire(child) for child in [*self._idle]]
+
+    async def run(
+        self, name: str, make_call: Callable[[], Awaitable[Call]], group: Any
+    ) -> Returned | Raised:
+        """Run a function. ``make_call`` is awaited once a child is ready. Cancelling kills that child."""
+        async with self._slots[name]:
+            idle = self._take_idle()
+            child = idle or ChildProcess()
+            is_reusable = False
+            try:
+                if idle is None and isinstance(failure := await self._start(child), Raised):
+                    return failure
+                reply: Returned | Raised | GroupCall = await child.exchange(await make_call())
+                while isinstance(reply, GroupCall):
+                    reply = await child.exchange(await _answer(reply, group))
+                is_reusable = self._users > 0
+                return reply
+            finally:
+                if is_reusable:
+                    loop = asyncio.get_running_loop()
+                    self._idle[child] = loop.call_later(_IDLE_TIMEOUT, self._retire, child)
+                else:
+                    child.kill()
+                    await child.close()
+
+    async def _start(self, child: ChildProcess) -> Any:
+        try:
+            async with asyncio.timeout(_START_TIMEOUT):
+                return await child.start(self._definition)
+        except TimeoutError:
+            raise ChildProcessError(
+                f"the task's process has not imported the machine within {_START_TIMEOUT:g} s. Look "
+                "for code that waits at the top level of a module"
+            ) from None
+
+    def _take_idle(self) -> ChildProcess | None:
+        while self._idle:
+            child, timer = self._idle.popitem()
+            timer.cancel()
+            if child.is_alive:
+                return child
+            child.close()
+        return None
+
+    def _retire(self, child: ChildProcess) -> asyncio.Future[None]:
+        self._idle.pop(child).cancel()
+        return child.close()
+
+
+_pools: Final = WeakValueDictionary[object, ProcessPool]()
+
+
+async def _answer(call: GroupCall, group: Any) -> Returned | Raised:
+    try:
+        return Returned(await getattr(group, call.method)(*call.arguments, **call.options))
+    except Exception as error:  # noqa: BLE001 - the function gets it
+        return Raised.of(error)
