@@ -14,7 +14,7 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from bench.processes import NotRun, cpu_seconds
-from bench.tasks import on_dbos, on_mosaik, waiting
+from bench.tasks import computing, on_dbos, on_mosaik, waiting
 from bench.tasks.machine import KINDS
 from bench.tasks.starts import listening
 from bench.tasks.system import TaskSystem
@@ -124,8 +124,9 @@ async def run(
             except NotRun as reason:
                 notes.add(f"DBOS was not run: {reason}.")
         delays = await on_mosaik.reruns(Path(directory), storage, _KILLS)
+        writes = await computing.table(Path(tempfile.mkdtemp(dir=directory)), storage)
     kills = (
         "| Leaders killed | Kill to rerun: median (ms) | Longest (ms) |\n|--:|--:|--:|\n"
         f"| {len(delays)} | {median(delays) * 1000:,.0f} | {max(delays) * 1000:,.0f} |"
     )
-    return "\n\n".join([_table(results), *sorted(notes), kills, await waiting.run(seconds)])
+    return "\n\n".join([_table(results), *sorted(notes), kills, await waiting.run(seconds), writes])
