@@ -143,7 +143,7 @@ groups:
           description: "Check `mosaik task list`, and run `mosaik task release` unless this is a copy for testing."
 
       - alert: MosaikTasksPilingUp
-        expr: mosaik_problems{code=~"task_paused|task_unknown|tasks_overdue|tasks_nearly_full"} > 0
+        expr: mosaik_problems{code=~"task_paused|task_unknown|task_hung|tasks_overdue|tasks_nearly_full"} > 0
         for: 5m
         labels:
           severity: warning
