@@ -191,6 +191,7 @@ class Nodes(list[Node]):
         self._settings = {
             "bootstrap_expect": len(machines),
             "election_timeout": timeout,
+            "task_grace_period": 1.0,
             **settings,
         }
         for machine in machines:

@@ -1,8 +1,12 @@
 """Fixtures of the tests of tasks."""
 
+from pathlib import Path
+
 import pytest
 
 from tests.groups.conftest import world
+from tests.groups.fakes import World
+from tests.groups.upgrades.support import Nodes
 from tests.machines.machine.tasks.support import SCRIPT
 
 __all__ = ["world"]
@@ -11,3 +15,8 @@ __all__ = ["world"]
 @pytest.fixture(autouse=True)
 def empty_script() -> None:
     SCRIPT.clear()
+
+
+@pytest.fixture
+def nodes(world: World, tmp_path: Path) -> Nodes:
+    return Nodes(world, tmp_path)

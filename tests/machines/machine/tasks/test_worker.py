@@ -4,7 +4,6 @@ import asyncio
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -24,11 +23,6 @@ from tests.planting import Change, edits, returns, skips
 from tests.waiting import leave_time, until
 
 Scenario = Callable[[World, Nodes], Awaitable[None]]
-
-
-@pytest.fixture
-def nodes(world: World, tmp_path: Path) -> Nodes:
-    return Nodes(world, tmp_path)
 
 
 def tasks_of(node: Node) -> list[TaskState]:
@@ -110,13 +104,18 @@ async def thread_that_outlives_its_timeout_keeps_its_slot(_: World, nodes: Nodes
         await until(lambda: tasks_of(node)[0].error.startswith("TimeoutError"))
         await leave_time(0.5)
         assert [run.is_cancelled for _, run in SCRIPT.runs] == [True]
+        await leave_time(3)
+        problems = {each.code: each for each in (await node.group.inspect()).problems}
+        assert "task chore" in problems["task_hung"].message
+        assert "process=True" in problems["task_hung"].remedy
     finally:
         release.set()
     await until(lambda: not tasks_of(node))
     assert node.machine.finished == ["2"]
+    assert "task_hung" not in str((await node.group.inspect()).problems)
 
 
-async def cancelled_thread_keeps_its_queue_beyond_its_timeout(_: World, nodes: Nodes) -> None:
+async def cancelled_thread_keeps_its_queue_until_its_timeout(_: World, nodes: Nodes) -> None:
     (node,) = await nodes.form(Office())
     release = threading.Event()
     SCRIPT.bodies["chore"] = lambda _: release.wait() and None
@@ -124,8 +123,10 @@ async def cancelled_thread_keeps_its_queue_beyond_its_timeout(_: World, nodes: N
         await node.group.execute(Office.add_all(["chore", "next"], "q"))
         await until(lambda: SCRIPT.runs)
         await node.group.cancel_task(SCRIPT.runs[0][1].id)
-        await leave_time(4)
+        await leave_time(1)
         assert SCRIPT.labels == ["chore"]
+        await leave_time(4)
+        assert SCRIPT.labels == ["chore", "next"]
     finally:
         release.set()
     await until(lambda: node.machine.finished)
@@ -140,8 +141,8 @@ RULES: Final[dict[Scenario, Change]] = {
     close_lets_short_runs_finish_and_hands_over_the_rest: edits(
         TaskWorker.drain, "run.outcome is None", "False"
     ),
-    cancelled_thread_keeps_its_queue_beyond_its_timeout: edits(
-        TaskWorker._on_timeout, "execution.is_cancelled", "False"
+    cancelled_thread_keeps_its_queue_until_its_timeout: edits(
+        TaskWorker._on_timeout, "execution.stopped.done()", "execution.is_cancelled"
     ),
     safe_mode_holds_tasks: edits(TaskWorker._start_due, ".safe_mode", ".safe_mode and False"),
     thread_that_outlives_its_timeout_keeps_its_slot: edits(

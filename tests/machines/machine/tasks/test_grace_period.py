@@ -1,0 +1,120 @@
+"""An orderly stop and a voluntary move of the leadership wait for running tasks."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+import pytest
+
+from mosaik import TaskRun
+from mosaik.groups import spreading
+from mosaik.groups.runtime.task_drain import TaskDrain
+from mosaik.machines.machine.replication.leader.worker import TaskWorker
+from tests.groups.upgrades.support import Node, Nodes
+from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.planting import Change, edits, returns
+from tests.waiting import until
+
+Move = Callable[[list[Node]], Awaitable[object]]
+
+
+async def slow_body(run: TaskRun) -> Any:
+    await asyncio.sleep(3)
+    await run.group.execute(Office.add("next"))
+    return Office.done("slow")
+
+
+async def start_slow_task(nodes: Nodes, task_grace_period: float = 8) -> list[Node]:
+    await nodes.form(Office(), Office(), Office(), task_grace_period=task_grace_period)
+    SCRIPT.bodies["slow"] = slow_body
+    await nodes[0].group.execute(Office.add("slow"))
+    await until(lambda: SCRIPT.runs)
+    return await nodes.by_role()
+
+
+async def start_all(nodes: list[Node]) -> None:
+    await asyncio.gather(*(node.start(Office()).when().online() for node in nodes))
+
+
+async def stop_of_all(nodes: list[Node]) -> None:
+    await asyncio.gather(*(node.group.close() for node in nodes))
+    await start_all(nodes[1:])
+
+
+async def stop_of_followers_first(nodes: list[Node]) -> None:
+    for node in reversed(nodes):
+        await node.group.close()
+    await start_all(nodes[1:])
+
+
+async def stop_of_leader(nodes: list[Node]) -> None:
+    await nodes[0].host.groups.close()
+
+
+async def transfer(nodes: list[Node]) -> None:
+    await nodes[0].group.transfer_leadership()
+
+
+async def leave(nodes: list[Node]) -> None:
+    await nodes[0].group.leave()
+
+
+async def spread(nodes: list[Node]) -> None:
+    running, spreader = nodes[0].group._running, spreading.LeaderSpreader(list)
+    with pytest.MonkeyPatch.context() as patch:
+        returns(spreading._target, running.bonds.get(nodes[1].peer)).plant(patch)
+        returns(spreading._is_ready, True).plant(patch)
+        spreader._is_due(running, 0)
+        await spreader._move(running)
+    assert not nodes[0].group.is_leader
+
+
+_NO_WAIT: Final = edits(TaskWorker.wait_until_idle, "if can_serve", "if False")
+_FOLLOWERS_GO: Final = edits(TaskDrain.before_quorum_ends, "port.peer not in voters", "True")
+MOVES: Final[dict[Move, Change]] = {
+    stop_of_all: _FOLLOWERS_GO,
+    stop_of_followers_first: _FOLLOWERS_GO,
+    stop_of_leader: _NO_WAIT,
+    transfer: _NO_WAIT,
+    leave: _NO_WAIT,
+    spread: _NO_WAIT,
+}
+
+
+async def runs_across(move: Move, nodes: list[Node]) -> list[tuple[str, int]]:
+    await move(nodes)
+    await until(lambda: {"slow", "next"} <= {*nodes[1].machine.finished})
+    return [(label, run.attempt) for label, run in SCRIPT.runs]
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("move", MOVES)
+async def test_running_task_uses_its_group_and_is_not_repeated(move: Move, nodes: Nodes) -> None:
+    nodes[:] = await start_slow_task(nodes)
+    assert await runs_across(move, nodes) == [("slow", 1), ("next", 1)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("move", MOVES)
+async def test_running_task_is_repeated_with_planted_bug(
+    move: Move, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    MOVES[move].plant(monkeypatch)
+    assert ("slow", 2) in await runs_across(move, await start_slow_task(nodes))
+
+
+@pytest.mark.slow
+async def test_stop_of_all_hands_over_a_task_that_outlasts_the_period(nodes: Nodes) -> None:
+    nodes[:] = await start_slow_task(nodes, task_grace_period=0.2)
+    await stop_of_all(nodes)
+    await until(lambda: len(SCRIPT.runs) == 2)
+    assert [(it.runs, it.lost_runs) for it in await nodes[1].group.tasks()] == [(2, 0)]
+
+
+@pytest.mark.slow
+async def test_resigning_leader_and_spare_follower_do_not_wait(nodes: Nodes) -> None:
+    leader, _, spare = await start_slow_task(nodes)
+    await spare.group.close()
+    leader.group._running.port.resign()
+    await until(lambda: len(SCRIPT.runs) == 2)
+    assert SCRIPT.labels == ["slow", "slow"]

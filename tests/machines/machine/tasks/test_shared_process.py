@@ -1,0 +1,75 @@
+"""Tasks share a process with their node, and must leave it its event loop and its threads."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from mosaik import Machine, TaskRun, command, task
+from mosaik._util.gil import Delay, LockSharer
+from mosaik.machines.machine.replication.leader import start_pacer
+from tests.groups.upgrades.support import Nodes
+from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.waiting import turns, until
+
+
+@task(concurrency=10)
+async def block(run: TaskRun) -> None:
+    SCRIPT.runs.append(("block", run))
+    time.sleep(0.01)
+
+
+class Burst(Machine, name="burst", tasks=[block]):
+    @command
+    def add(self) -> None:
+        for _ in range(10):
+            block.enqueue()
+
+
+@pytest.mark.parametrize(("seconds", "most"), [(start_pacer._SLICE, 1), (1000, 10)])
+async def test_one_iteration_starts_only_the_tasks_that_fit_a_slice(
+    seconds: float, most: int, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(start_pacer, "_SLICE", seconds)
+    (node,) = await nodes.form(Burst())
+    added = node.group.execute(Burst.add())
+    starts = set[int]()
+    while (before := len(SCRIPT.runs)) < 10:
+        await turns()
+        starts.add(len(SCRIPT.runs) - before)
+    await added
+    assert max(starts) == most
+
+
+async def test_snapshot_and_retry_work_while_tasks_fill_the_default_executor(nodes: Nodes) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    (node,) = await nodes.form(Office())
+    release = threading.Event()
+    SCRIPT.bodies["a"] = lambda _: asyncio.to_thread(lambda: release.wait() and None)
+    try:
+        await node.group.execute(Office.add("a"))
+        await until(lambda: SCRIPT.runs)
+        async with asyncio.timeout(20):
+            await node.group.snapshot()
+            await node.group.retry_failed_tasks()
+    finally:
+        release.set()
+
+
+async def test_status_of_delayed_node_names_the_task_on_a_thread(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (node,) = await nodes.form(Office())
+    release = threading.Event()
+    SCRIPT.bodies["chore"] = lambda _: release.wait() and None
+    monkeypatch.setattr(LockSharer, "delay", Delay("threads", 0.1))
+    assert "task_delays_node" not in str((await node.group.inspect()).problems)
+    try:
+        await node.group.execute(Office.add("chore"))
+        await until(lambda: SCRIPT.runs)
+        problems = {each.code: each for each in (await node.group.inspect()).problems}
+    finally:
+        release.set()
+    assert problems["task_delays_node"].message.endswith(": chore.")
