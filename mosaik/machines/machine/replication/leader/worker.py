@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus
-from mosaik.errors import Offline
+from mosaik.errors import Offline, Rejected
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
@@ -42,6 +42,7 @@ from mosaik.machines.machine.tasks.commands import (
     TaskCommand,
 )
 from mosaik.machines.machine.tasks.lifecycle import changed_periods, next_start
+from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.machines.machine.tasks.store import (
     Phase,
     TaskState,
@@ -273,7 +274,9 @@ class TaskWorker:
 
     def _conclude(self, run: _Run, outcome: TaskCommand) -> None:
         if isinstance(outcome, FailRun):
-            if self._is_closing:  # The application may have closed what the function uses.
+            is_verdict = outcome.has_returned or isinstance(run.execution.error, Rejected | Retry)
+            if self._is_closing and not is_verdict:
+                # The application may have closed what the function uses.
                 outcome = HandOverRun(outcome.id, outcome.run)
             elif not run.execution.is_cancelled:
                 self._log_failure(run.execution, outcome)
