@@ -1,4 +1,4 @@
-"""What the callers, the receiver and the group have seen, and the four checks of it."""
+"""What the callers, the receiver and the group have seen, and the checks of it."""
 
 from collections import defaultdict
 from dataclasses import dataclass, field
@@ -16,6 +16,7 @@ class History:
         calls: The receiver's record.
         enqueued: From `Outbox`. Unlike the callers, it knows what became of an unknown outcome.
         confirmed: From `Outbox`.
+        minutes: From `Outbox`: the instants for which its cron task has run.
         set_aside: Those that lost so many runs that they left their queues, and an operator retried them.
     """
 
@@ -24,6 +25,7 @@ class History:
     enqueued: list[tuple[str, str | None]] = field(default_factory=list[tuple[str, str | None]])
     confirmed: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])
     set_aside: set[str] = field(default_factory=set[str])
+    minutes: list[float] = field(default_factory=list[float])
 
     def violations(self) -> dict[str, list[str]]:
         """Return the first tasks that fail each check."""
@@ -34,8 +36,13 @@ class History:
             "arrived without a commit": {call.id for call in self.calls} - committed,
             "not confirmed exactly once": self._wrongly_confirmed(),
             "overtook its queue": self._overtakers(),
+            "ran off its schedule": self._wrong_minutes(),
         }
         return {check: sorted(ids)[:5] for check, ids in found.items() if ids}
+
+    def _wrong_minutes(self) -> set[str]:
+        pairs = pairwise([0.0, *self.minutes])
+        return {str(later) for earlier, later in pairs if later <= earlier or later % 60}
 
     def _wrongly_confirmed(self) -> set[str]:
         calls: dict[str, list[Call]] = {id: [] for id, _ in self.enqueued}

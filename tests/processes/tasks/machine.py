@@ -1,19 +1,22 @@
 """A machine whose tasks post their ids to a `Receiver`, and return a command with its receipt."""
 
 import asyncio
+import os
 import time
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPConnection
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
-from mosaik import Machine, Rejected, TaskRun, command, query, task
+from mosaik import Machine, Rejected, Retry, TaskRun, command, query, task
+from mosaik.machines import Task
 from mosaik.state_machine.protocol.calls import Command
 
 Ending = Literal["return", "reject", "raise"]
 
 #: In a member's log file, this precedes the id of each task of a command that has returned.
 EVALUATED: Final = "evaluated task "
+_CALLS_PER_CRASH: Final = 50
 _PAGE: Final = 1000
 _webhook: Final = task(attempts=1000, backoff=0.02, timeout=5.0)
 
@@ -21,7 +24,7 @@ _webhook: Final = task(attempts=1000, backoff=0.02, timeout=5.0)
 class Parcel(NamedTuple):
     """A task to enqueue. It works for ``seconds`` before its call and after it, so that faults hit both."""
 
-    is_async: bool
+    kind: str
     queue: str | None
     after: float
     seconds: float
@@ -46,6 +49,45 @@ def post_on_thread(run: TaskRun, port: int, seconds: float) -> Command[None]:
     return _confirmation(run, status, body)
 
 
+@task(attempts=1000, backoff=0.02, timeout=5.0, process=True, concurrency=1)
+def post_in_process(run: TaskRun, port: int, seconds: float) -> Command[None]:
+    status, body = post(port, run.id)
+    time.sleep(seconds)
+    if status != HTTPStatus.OK:
+        raise Retry(after=0.05)
+    if int(body) % _CALLS_PER_CRASH == 0:
+        os._exit(1)
+    return _confirmation(run, status, body)
+
+
+def _confirm_failure(error: str, port: int, seconds: float) -> Command[None]:
+    """It raises for a task that has lost too many runs, which is then kept for the operator."""
+    _, id, receipt, _ = error.split("|")
+    return Outbox.confirm(id, int(receipt))
+
+
+@task(attempts=1000, backoff=0.02, process=True, concurrency=1, on_failure=_confirm_failure)
+def post_and_fail(run: TaskRun, port: int, seconds: float) -> None:
+    """Only ``on_failure`` confirms it, so the checks of returned commands cover that too."""
+    status, body = post(port, run.id)
+    time.sleep(seconds)
+    raise Rejected(f"|{run.id}|{int(body)}|") if status == HTTPStatus.OK else Retry(after=0.05)
+
+
+@task(cron="* * * * *", timezone="Europe/Berlin", process=True)
+def strike(run: TaskRun) -> Command[None]:
+    time.sleep(1)
+    return Outbox.record_minute(run.scheduled_at.timestamp())
+
+
+KINDS: Final[dict[str, Task[[int, float], Any]]] = {
+    "async": post_on_loop,
+    "thread": post_on_thread,
+    "process": post_in_process,
+    "on_failure": post_and_fail,
+}
+
+
 def post(port: int, id: str) -> tuple[int, bytes]:
     with closing(HTTPConnection("127.0.0.1", port)) as connection:
         connection.request("POST", f"/{id}")
@@ -64,18 +106,19 @@ def on_evaluated(port: int, id: str) -> None:
     print(f"{EVALUATED}{id}", flush=True)
 
 
-class Outbox(Machine, name="outbox", tasks=[post_on_loop, post_on_thread]):
+class Outbox(Machine, name="outbox", tasks=[*KINDS.values(), strike]):
     """It keeps the queue of every task and the receipt of every confirmation, in the order of the log."""
 
     enqueued: list[tuple[str, str | None]] = []
     confirmed: list[tuple[str, int]] = []
+    minutes: list[float] = []
     is_closed: bool = False
 
     @command
     def send(self, port: int, parcels: list[Parcel], ending: Ending) -> list[str]:
         ids: list[str] = []
         for parcel in parcels:
-            function = post_on_loop if parcel.is_async else post_on_thread
+            function = KINDS[parcel.kind]
             request = function.using(queue=parcel.queue, after=parcel.after)
             ids.append(request.enqueue(port, parcel.seconds))
         if ending == "reject" or self.is_closed:
@@ -92,6 +135,10 @@ class Outbox(Machine, name="outbox", tasks=[post_on_loop, post_on_thread]):
         self.confirmed.append((id, receipt))
 
     @command
+    def record_minute(self, instant: float) -> None:
+        self.minutes.append(instant)
+
+    @command
     def refuse_more(self) -> None:
         """Decide every unknown outcome: a `send` that is not committed by now has no effect."""
         self.is_closed = True
@@ -103,3 +150,7 @@ class Outbox(Machine, name="outbox", tasks=[post_on_loop, post_on_thread]):
     @query
     def confirmed_from(self, start: int) -> list[tuple[str, int]]:
         return self.confirmed[start : start + _PAGE]
+
+    @query
+    def minutes_from(self, start: int) -> list[float]:
+        return self.minutes[start : start + _PAGE]

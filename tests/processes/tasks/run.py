@@ -16,12 +16,13 @@ from typing import Any, Final, TypeVar
 
 from mosaik import Client, Operator
 from mosaik.errors import CommandFailed, Rejected
+from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.state_machine.protocol.calls import Query
 from mosaik.testing import Cluster, ProcessEnded, RequestFailed
 from tests.processes.support.kills import FAST
 from tests.processes.support.leader_faults import LEADER_FAULTS, failed_leader
 from tests.processes.tasks.history import History
-from tests.processes.tasks.machine import EVALUATED, Ending, Outbox, Parcel
+from tests.processes.tasks.machine import EVALUATED, KINDS, Ending, Outbox, Parcel
 from tests.processes.tasks.receiver import Receiver
 
 T = TypeVar("T")
@@ -30,6 +31,8 @@ MACHINE: Final = f"{Outbox.__module__}:{Outbox.__name__}"
 _FAULTS: Final = (*LEADER_FAULTS, "kill of all", "kill of any", "stop", "two faults")
 _ENDINGS: Final[list[Ending]] = ["return", "return", "return", "return", "reject", "raise"]
 _QUEUES: Final = (*"abcdef", *[None] * 6)
+#: A function with a process has only one, so it gets few calls.
+_KINDS: Final = (*KINDS, *["async", "thread"] * 8)
 _CALLS_PER_SECOND: Final = 30
 #: On a busy machine a fault takes longer, which must not build a backlog.
 _MAX_CALLS_PER_ROUND: Final = 100
@@ -38,6 +41,7 @@ _TIMEOUT: Final = 60.0
 _REQUIRED: Final = (
     *LEADER_FAULTS,
     "acknowledged commands",
+    *(f"acknowledged {kind} tasks" for kind in KINDS),
     "rejected commands",
     "failed commands",
     "tasks of lost commands",
@@ -106,23 +110,33 @@ class _Run:
         violations = self._history.violations()
         assert not violations, violations
         assert not missing, f"the run had no {missing}"
+        # The first minute is partial, and the last run may not have ended. Lost runs can cost a few more.
+        assert self._counts["cron runs"] >= int(0.8 * seconds / 60), "the cron task has stopped"
         return self._counts
 
     async def _wait_until_idle(self) -> None:
         deadline = time.monotonic() + _TIMEOUT
-        while tasks := await self._operator.tasks():
+        while tasks := await self._unfinished_tasks():
             assert time.monotonic() < deadline, f"tasks are stuck: {tasks[:5]}"
+            for name in {each.name for each in tasks if each.state == "paused"}:
+                await self._operator.resume_tasks(name)
             for task in (each for each in tasks if each.state == "failed"):
                 assert task.error.startswith("RunLost"), task
                 self._history.set_aside.add(task.id)
                 await self._operator.retry_task(task.id)
             await asyncio.sleep(0.2)
 
+    async def _unfinished_tasks(self) -> list[TaskReport]:
+        tasks = await self._operator.tasks()
+        return [each for each in tasks if (each.name, each.state) != ("strike", "scheduled")]
+
     async def _collect(self) -> None:
         """Complete the history from the group's state, and count what it has."""
         history, counts = self._history, self._counts
         history.enqueued = await self._read_all(Outbox.enqueued_from)
         history.confirmed = await self._read_all(Outbox.confirmed_from)
+        history.minutes = await self._read_all(Outbox.minutes_from)
+        counts["cron runs"] = len(history.minutes)
         logs = "".join(path.read_text() for path in self._cluster.directory.glob("*.log"))
         evaluated = set(re.findall(EVALUATED + r"([\w-]{36})", logs))
         accepted = [call.id for call in history.calls if call.is_accepted]
@@ -150,7 +164,7 @@ class _Run:
         rng = self._rng
         queue = rng.choice(_QUEUES)
         after = rng.uniform(0, 0.3) if rng.random() < 0.1 else 0.0
-        return Parcel(rng.random() < 0.5, queue, after, rng.uniform(0, 0.02 if queue else 0.2))
+        return Parcel(rng.choice(_KINDS), queue, after, rng.uniform(0, 0.02 if queue else 0.2))
 
     async def _send(self) -> None:
         rng = self._rng
@@ -168,6 +182,7 @@ class _Run:
         else:
             outcome = "acknowledged"
             self._history.acknowledged += ids
+            self._counts.update(f"acknowledged {each.kind} tasks" for each in parcels)
         self._counts[f"{outcome} commands"] += 1
 
     # -- faults -------------------------------------------------------------------------------------

@@ -41,6 +41,7 @@ WRONG = {
         "not confirmed exactly once",
     ),
     "outcome of another task": (history("ab", ("a", 0), ("b", 0)), "not confirmed exactly once"),
+    "minute ran twice": (History(minutes=[60, 60]), "ran off its schedule"),
     "queue was reordered": (history("ba", ("b", 0), ("a", 1)), "overtook its queue"),
     "retry released its queue": (history("Aba", ("b", 1), ("a", 2)), "overtook its queue"),
 }

@@ -10,7 +10,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from mosaik import Machine, Rejected, TaskRun, blocking, command, query, task
+from mosaik import Machine, Rejected, Retry, TaskRun, blocking, command, query, task
 from mosaik._util.spans import active_context
 
 
@@ -98,3 +98,19 @@ class Studio(Machine, name="studio", tasks=[render, act, hang, overrun]):
     @query
     def noted(self) -> list[str]:
         return self.notes
+
+
+def note_failure(error: str) -> Any:
+    return Studio.note(error)
+
+
+@task(process=True, cron="0 3 * * *", timezone="Europe/Berlin", attempts=2, on_failure=note_failure)
+def close_the_day(run: blocking.TaskRun) -> None:
+    if run.attempt == 1:
+        raise Retry(after=77)
+    run.group.execute(Studio.note(f"{run.scheduled_at:%H:%M} {run.scheduled_at.tzinfo}"))
+    os._exit(3)
+
+
+class NightlyStudio(Studio, tasks=[close_the_day]):
+    pass

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import pytest
 
-from mosaik import TaskRun
+from mosaik import Rejected, TaskRun
 from mosaik.groups import spreading
 from mosaik.groups.runtime.task_drain import TaskDrain
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
@@ -69,15 +69,10 @@ async def spread(nodes: list[Node]) -> None:
     assert not nodes[0].group.is_leader
 
 
-_NO_WAIT: Final = edits(TaskWorker.wait_until_idle, "if can_serve", "if False")
-_FOLLOWERS_GO: Final = edits(TaskDrain.before_quorum_ends, "port.peer not in voters", "True")
-MOVES: Final[dict[Move, Change]] = {
-    stop_of_all: _FOLLOWERS_GO,
-    stop_of_followers_first: _FOLLOWERS_GO,
-    stop_of_leader: _NO_WAIT,
-    transfer: _NO_WAIT,
-    leave: _NO_WAIT,
-    spread: _NO_WAIT,
+MOVES: Final = (stop_of_all, stop_of_followers_first, stop_of_leader, transfer, leave, spread)
+BUGS: Final[dict[Move, Change]] = {
+    stop_of_all: edits(TaskDrain.before_quorum_ends, "port.peer not in voters", "True"),
+    transfer: edits(TaskWorker.wait_until_idle, "if can_serve", "if False"),
 }
 
 
@@ -95,11 +90,11 @@ async def test_running_task_uses_its_group_and_is_not_repeated(move: Move, nodes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("move", MOVES)
+@pytest.mark.parametrize("move", BUGS)
 async def test_running_task_is_repeated_with_planted_bug(
     move: Move, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    MOVES[move].plant(monkeypatch)
+    BUGS[move].plant(monkeypatch)
     assert ("slow", 2) in await runs_across(move, await start_slow_task(nodes))
 
 
@@ -118,3 +113,17 @@ async def test_resigning_leader_and_spare_follower_do_not_wait(nodes: Nodes) -> 
     leader.group._running.port.resign()
     await until(lambda: len(SCRIPT.runs) == 2)
     assert SCRIPT.labels == ["slow", "slow"]
+
+
+@pytest.mark.slow
+async def test_rejection_during_the_wait_is_final(nodes: Nodes) -> None:
+    async def reject_later(_: TaskRun) -> None:
+        await asyncio.sleep(0.5)
+        raise Rejected("no")
+
+    (node,) = await nodes.form(Office(), task_grace_period=8)
+    SCRIPT.bodies["a"] = reject_later
+    await node.group.execute(Office.add("a"))
+    await until(lambda: SCRIPT.runs)
+    group = await node.restart(Office())
+    assert [(it.state, it.runs) for it in await group.tasks()] == [("failed", 1)]

@@ -13,12 +13,12 @@ import pytest
 import pytest_asyncio
 from opentelemetry import trace
 
-from mosaik import ConsensusConfig, Group, GroupKey, Network
+from mosaik import ConsensusConfig, Group, GroupKey, Network, Retry
 from mosaik._util.application import files_of_children
 from mosaik.errors import ConfigError
 from mosaik.testing import MachineHarness
 from tests.machines.machine.tasks import studio
-from tests.machines.machine.tasks.studio import Invoice, Studio
+from tests.machines.machine.tasks.studio import Invoice, NightlyStudio, Studio
 from tests.platforms import needs_posix
 from tests.process_table import running
 from tests.waiting import until
@@ -68,6 +68,22 @@ def test_harness_runs_calls_in_one_child_and_ends_it() -> None:
     assert first == second != os.getpid()
     assert not running({first})
     assert studio.__file__ in files_of_children
+
+
+@pytest.mark.slow
+def test_child_knows_its_instant_asks_for_a_delay_and_crashes_into_on_failure() -> None:
+    harness = MachineHarness(NightlyStudio)
+    harness.advance(harness.tasks()[0].delay)
+    with pytest.raises(Retry):
+        harness.run_tasks()
+    assert harness.tasks()[0].delay == 77
+    harness.advance(77)
+    with pytest.raises(ChildProcessError):
+        harness.run_tasks()
+    instant, error = harness.query(Studio.noted())
+    assert instant == "03:00 Europe/Berlin"
+    assert error.startswith("ChildProcessError")
+    assert "may have" in error
 
 
 def test_machine_that_a_child_cannot_import_is_refused() -> None:
