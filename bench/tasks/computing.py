@@ -66,7 +66,7 @@ async def _write(client: Client[Any, Any, Any], least: int) -> list[float]:
 
 async def _term(cluster: Cluster) -> int:
     leader = await cluster.leader()
-    return (await leader.status()).term
+    return int((await leader.status())["term"])
 
 
 async def table(directory: Path, storage: str) -> str:

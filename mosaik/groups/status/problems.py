@@ -98,14 +98,14 @@ BACKGROUND_PROBLEMS: Final = {
     ),
     "task_hung": (
         "warning",
-        "The task {name} does not stop on this node after a timeout or a cancellation. Threads or "
-        "coroutines that still take a slot of its concurrency: {count:,}.",
+        "The task {name} does not stop on this node after a timeout or a cancellation. Its threads or "
+        "coroutines still take {count:,} of the slots of its concurrency.",
         "Restart this node to free them. Give the task's calls timeouts, or declare it with "
         "process=True, so that it can be killed.",
     ),
     "task_delays_node": (
         "warning",
-        "This node waits for the interpreter lock while these tasks run on threads: {names}.",
+        "This node was lately delayed while these tasks ran on threads: {names}.",
         "Declare a task that computes with process=True.",
     ),
     "tasks_overdue": (
@@ -435,7 +435,7 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if (runner := running.host.leader.task_runner) is not None:
         for name, count in runner.hung_functions().items():
             yield problem("task_hung", name=name, count=count)
-        if delay and delay.cause == "threads" and (names := runner.computing_functions()):
+        if names := runner.delaying_functions():
             yield problem("task_delays_node", names=", ".join(names))
 
 

@@ -58,8 +58,8 @@ class TaskRunner(Protocol):
         """Count by name the functions that were told to stop a while ago, and still run."""
         ...
 
-    def computing_functions(self) -> list[str]:
-        """Return the names of the functions whose threads may hold the interpreter lock."""
+    def delaying_functions(self) -> list[str]:
+        """Return the names of the functions that ran on threads while the event loop was late."""
         ...
 
 

@@ -27,8 +27,6 @@ from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The tasks' own `concurrency` limits the threads.
 _threads: Final = LastingExecutor(sys.maxsize, "mosaik-task", TASK_EXIT_WAIT)
-#: A shorter run counts as this many seconds, so that a trivial function does not seem to compute.
-_SHORTEST_MEASURE: Final = 0.1
 #: A result or an error. A coroutine could not pass on a thread's `StopIteration` by raising it.
 _Ending = tuple[object, BaseException | None]
 
@@ -41,7 +39,8 @@ class Execution:
         error: The exception of a run that has failed.
         before_call: Awaited directly before the function is called.
         is_on_thread: True while a thread runs the function.
-        cpu_share: Afterwards, the share of that time in which the thread has computed.
+        cpu_seconds: Afterwards, how long that thread has computed.
+        thread_ended_at: The `time.monotonic` at which it was done.
     """
 
     def __init__(self, runner: Runner, task: TaskState, group: Any, pool: ProcessPool) -> None:
@@ -58,7 +57,8 @@ class Execution:
         self.error: BaseException | None = None
         self.before_call: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
         self.is_on_thread = False
-        self.cpu_share: float | None = None
+        self.cpu_seconds = 0.0
+        self.thread_ended_at = 0.0
 
     def start(self) -> None:
         """Call the function in a copy of the current context. It does not raise."""
@@ -156,13 +156,13 @@ class Execution:
         endings = asyncio.Queue[_Ending]()
 
         def work() -> None:
-            began, began_cpu = time.perf_counter(), time.thread_time()
+            began_cpu = time.thread_time()
             try:
                 ending: _Ending = function(), None
             except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
                 ending = None, error
-            seconds = max(time.perf_counter() - began, _SHORTEST_MEASURE)
-            self.cpu_share = (time.thread_time() - began_cpu) / seconds
+            self.cpu_seconds = time.thread_time() - began_cpu
+            self.thread_ended_at = time.monotonic()
             with suppress(RuntimeError):  # The event loop may be closed.
                 self._loop.call_soon_threadsafe(endings.put_nowait, ending)
 

@@ -110,7 +110,7 @@ def main() -> None:
     faulthandler.enable()
     # An init system may signal every process of a service. The node decides when a run must end.
     for signum in STOP_SIGNALS:
-        signal.signal(signum, lambda *_: None)
+        signal.signal(signum, lambda _signum, _frame: None)
     reset_signals_after_fork()
     with suppress(EOFError, BrokenPipeError):
         try:

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from io import BytesIO
-from typing import IO, Any, Final, NamedTuple, Self
+from typing import IO, Any, Final, NamedTuple, Self, cast
 
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.tasks.retry import Retry
@@ -14,7 +14,7 @@ from mosaik.state_machine.protocol.calls import describe_error, text_of
 from mosaik.state_machine.protocol.error_site import format_frames
 
 #: The child's output up to this line is no message. A `sitecustomize` may have printed it.
-GREETING: Final = b"mosaik task process\n"
+GREETING: Final = b"task process ready\n"
 #: A child's `multiprocessing.current_process` has this name.
 PROCESS_NAME: Final = "mosaik-task"
 #: The name of the node's main module in a child. It is that of `multiprocessing`, which libraries know.
@@ -91,8 +91,8 @@ class Raised(NamedTuple):
         if self.retry_after is not None:
             return Retry(self.retry_after)
         base = Rejected if self.is_rejection else Exception
-        stand_in: BaseException = type(self.name, (base,), {})(self.text)
-        return stand_in
+        stand_in = cast("type[Exception]", type(self.name, (base,), {}))
+        return stand_in(self.text)
 
 
 class _Unpickler(pickle.Unpickler):

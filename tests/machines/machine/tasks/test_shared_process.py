@@ -9,7 +9,7 @@ import pytest
 
 from mosaik import Machine, TaskRun, command, task
 from mosaik._util.gil import Delay, LockSharer
-from mosaik.machines.machine.replication.leader import start_pacer
+from mosaik.machines.machine.replication.leader import start_pacer, worker
 from tests.groups.upgrades.support import Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office
 from tests.waiting import turns, until
@@ -72,4 +72,16 @@ async def test_status_of_delayed_node_names_the_task_on_a_thread(
         problems = {each.code: each for each in (await node.group.inspect()).problems}
     finally:
         release.set()
+    assert problems["task_delays_node"].message.endswith(": chore.")
+
+
+async def test_status_names_a_delaying_task_after_its_end(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(worker, "_LONG_COMPUTING", 1e-9)
+    SCRIPT.bodies["chore"] = lambda _: Office.done(str(sum(range(2_000_000))))
+    (node,) = await nodes.form(Office())
+    await node.group.execute(Office.add_all(["a", "chore"]))
+    await until(lambda: len(node.machine.finished) == 2)
+    problems = {each.code: each for each in (await node.group.inspect()).problems}
     assert problems["task_delays_node"].message.endswith(": chore.")

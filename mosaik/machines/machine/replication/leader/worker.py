@@ -13,12 +13,12 @@ and the status names it. `mosaik.groups.runtime.task_drain` has the wait before 
 
 import asyncio
 import logging
+import time
 from collections import Counter
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from math import inf
 from typing import Any, Final
 
 from mosaik._util.pacing import Backoff
@@ -55,9 +55,10 @@ log = logging.getLogger("mosaik.groups")
 
 #: Seconds after which a function that was told to stop counts as hung.
 _HUNG_AFTER: Final = 3.0
-#: The share of its time for which a thread must have computed to be named, and for how many seconds it is.
-_COMPUTING_SHARE: Final = 0.02
-_COMPUTING_REPORTED: Final = 15.0
+#: A thread has delayed the node if it has computed for so many seconds, and the loop was as late at its end.
+_LONG_COMPUTING: Final = 0.1
+#: Seconds for which the status tells of that. A stalled node cannot answer until it is over.
+_DELAY_REPORTED: Final = 300.0
 #: The first and the longest delay in seconds before an outcome is proposed again.
 _FIRST_RETRY: Final = 0.05
 _LONGEST_RETRY: Final = 5.0
@@ -111,8 +112,8 @@ class TaskWorker:
         self._runs: Final[dict[str, _Run]] = {}
         #: The functions that have outlived their runs, and since when.
         self._lingering: Final[dict[Execution, float]] = {}
-        #: By name, when the last run on a thread ended. It is minus infinity if that hardly computed.
-        self._computed_at: Final[dict[str, float]] = {}
+        #: By name, when a run on a thread last delayed the node.
+        self._delayed_at: Final[dict[str, float]] = {}
         self._pacer = StartPacer()
         self._holds = 0
         #: Held from the first run of a term to the end of that term.
@@ -261,9 +262,9 @@ class TaskWorker:
 
     def _on_stopped(self, run: _Run) -> None:
         execution = run.execution
-        if (share := execution.cpu_share) is not None:
-            now = self._loop.time()
-            self._computed_at[execution.task.name] = now if share >= _COMPUTING_SHARE else -inf
+        lateness = time.monotonic() - execution.thread_ended_at
+        if min(execution.cpu_seconds, lateness) >= _LONG_COMPUTING:
+            self._delayed_at[execution.task.name] = self._loop.time()
         if execution in self._lingering:
             del self._lingering[execution]
             if self._leadership is not None:
@@ -333,12 +334,13 @@ class TaskWorker:
         limit = self._loop.time() - _HUNG_AFTER
         return Counter(each.task.name for each, since in self._lingering.items() if since <= limit)
 
-    def computing_functions(self) -> list[str]:
-        limit = self._loop.time() - _COMPUTING_REPORTED
-        measured = {name for name, at in self._computed_at.items() if at > limit}
-        executions = (*self._lingering, *(run.execution for run in self._runs.values()))
-        running = {each.task.name for each in executions if each.is_on_thread}
-        return sorted(measured | {name for name in running if self._computed_at.get(name) != -inf})
+    def delaying_functions(self) -> list[str]:
+        limit = self._loop.time() - _DELAY_REPORTED
+        names = {name for name, at in self._delayed_at.items() if at > limit}
+        if not names and (delay := self._port.sharer.delay) and delay.cause == "threads":
+            executions = (*self._lingering, *(run.execution for run in self._runs.values()))
+            names = {each.task.name for each in executions if each.is_on_thread}
+        return sorted(names)
 
     @contextmanager
     def holding_starts(self) -> Generator[None]:
