@@ -43,6 +43,9 @@ _PAUSE_REASONS: Final = {
     "full": "there is no room to keep more of its failed commands",
 }
 
+#: A member that reports only these is not unhealthy, which would hold up a rolling restart.
+_CURED_BY_DEPLOY: Final = ("code_changed", "task_hung", "task_delays_node")
+
 #: The part of `CATALOG` that is about timers, tasks, code and settings. None is a reason to put off a
 #: restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
@@ -107,6 +110,11 @@ BACKGROUND_PROBLEMS: Final = {
         "warning",
         "This node was lately delayed while these tasks ran on threads: {names}.",
         "Declare a task that computes with process=True.",
+    ),
+    "member_task_slow": (
+        "warning",
+        "A task hangs on {member}, or has delayed that member.",
+        "Its own status names the task. Declare one that computes or may hang with process=True.",
     ),
     "tasks_overdue": (
         "warning",
@@ -584,11 +592,13 @@ def _member_problems(
     reported = _reported_codes(running, bytes.fromhex(peer))
     if member.bonded and "code_changed" in reported:
         yield problem("code_changed", peer, member=name)
+    if member.bonded and not {"task_hung", "task_delays_node"}.isdisjoint(reported):
+        yield problem("member_task_slow", peer, member=name)
     if not member.bonded:
         found = problem("member_unreachable", peer, role=member.role, member=name, short=brief)
         # Without a quorum, no member can be removed.
         yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
-    elif codes := [code for code in reported if code != "code_changed"]:
+    elif codes := [code for code in reported if code not in _CURED_BY_DEPLOY]:
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
     elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():

@@ -80,8 +80,11 @@ async def test_status_names_a_delaying_task_after_its_end(
 ) -> None:
     monkeypatch.setattr(worker, "_LONG_COMPUTING", 1e-9)
     SCRIPT.bodies["chore"] = lambda _: Office.done(str(sum(range(2_000_000))))
-    (node,) = await nodes.form(Office())
+    await nodes.form(Office(), Office(), Office())
+    node, follower, _ = await nodes.by_role()
     await node.group.execute(Office.add_all(["a", "chore"]))
     await until(lambda: len(node.machine.finished) == 2)
     problems = {each.code: each for each in (await node.group.inspect()).problems}
     assert problems["task_delays_node"].message.endswith(": chore.")
+    codes = {each.code for each in (await follower.group.inspect()).problems}
+    assert codes & {"member_task_slow", "member_unhealthy"} == {"member_task_slow"}
