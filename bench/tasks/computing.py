@@ -6,7 +6,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-from mosaik import Client, Machine, TaskRun, command, task
+from mosaik import Client, Machine, Operator, TaskRun, command, task
 from mosaik.machines import Command
 from mosaik.testing import Cluster
 
@@ -66,7 +66,8 @@ async def _write(client: Client[Any, Any, Any], least: int) -> list[float]:
 
 async def _term(cluster: Cluster) -> int:
     leader = await cluster.leader()
-    return int((await leader.status())["term"])
+    async with Operator(cluster.network, bootstrap=[leader.address], key=cluster.key) as operator:
+        return (await operator.status()).term
 
 
 async def table(directory: Path, storage: str) -> str:
