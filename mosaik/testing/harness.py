@@ -22,10 +22,18 @@ from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.budget import Budget
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
+from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.sweeps.planning import awaited_sweep
 from mosaik.machines.machine.sweeps.slices import Pace
 from mosaik.machines.machine.sweeps.store import SweepKind, count_sweeps, find_sweep, sweeps_in
-from mosaik.machines.machine.tasks.commands import FinishRun, StartTasks
+from mosaik.machines.machine.tasks.commands import (
+    CancelTasks,
+    FailRun,
+    FinishRun,
+    PauseTasks,
+    RetryTasks,
+    StartTasks,
+)
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.primitives.position import Applied, Cursor
@@ -257,22 +265,54 @@ class MachineHarness(Generic[C, Q, R]):
             if isinstance(rejection, DuplicateKey):  # It has failed the timer or the task.
                 raise
 
-    def tasks(self, *, failed: bool = False) -> list[HarnessTask]:
+    def tasks(self, *, failed: bool = False, function: str | None = None) -> list[HarnessTask]:
         """Return the pending tasks in the order of enqueueing, with the next run of each periodic one.
 
         Args:
             failed: Return those that are kept as failed instead.
+            function: Return only those with this name.
         """
         if (runner := self._runner) is None:
             return []
         tasks = (it for it in TaskStore(runner.rows).all() if (it.phase is Phase.FAILED) == failed)
-        return [describe_task(runner, task, self.time_ms) for task in tasks]
+        return [
+            describe_task(runner, task, self.time_ms)
+            for task in tasks
+            if function in (None, task.name)
+        ]
+
+    def retry_failed_tasks(self, function: str | None = None) -> int:
+        """Do `mosaik.Group.retry_failed_tasks`. The tasks then wait for `run_tasks`."""
+        failed = self.tasks(failed=True, function=function)
+        return self._operate(function, *(RetryTasks([each.id]) for each in failed))
+
+    def cancel_tasks(self, function: str) -> int:
+        """Do `mosaik.Group.cancel_tasks`."""
+        tasks = self.tasks(function=function) + self.tasks(failed=True, function=function)
+        return self._operate(function, *(CancelTasks([each.id]) for each in tasks))
+
+    def pause_tasks(self, function: str) -> bool:
+        """Do `mosaik.Group.pause_tasks`, so that `run_tasks` leaves a function out."""
+        return bool(self._operate(function, PauseTasks(function, is_paused=True)))
+
+    def resume_tasks(self, function: str) -> bool:
+        """Do `mosaik.Group.resume_tasks`."""
+        return bool(self._operate(function, PauseTasks(function, is_paused=False)))
+
+    def _operate(self, function: str | None, *commands: object) -> int:
+        names = sorted(self._runner.definition.tasks) if self._runner else []
+        if function is not None and function not in names and not self.tasks(function=function):
+            raise ConfigError(f"the machine has no task {function!r}; pass one of {names}")
+        return sum(cast("int", self.execute(cast("C", each))) for each in commands)
 
     def run_tasks(self, limit: int | None = None) -> int:
         """Run the tasks that are due, one at a time and without a timeout, and apply what they return.
 
         That includes the tasks which become due meanwhile. Log time stands still. If a task or its command
         fails, that is recorded as in a group, and then raised. `advance` to the retry, and call this again.
+        Delays have no jitter here.
+
+        A task with ``process=True`` runs in a real child process, which does not see the mocks of a test.
 
         Args:
             limit: The most runs.
@@ -292,24 +332,34 @@ class MachineHarness(Generic[C, Q, R]):
 
     async def run_tasks_async(self, limit: int | None = None) -> int:
         """Do `run_tasks` on the running event loop."""
-        for count in range(_MAX_RUNS if limit is None else limit):
-            if self._runner is None or not await self._run_next_task(self._runner):
-                return count
+        if self._runner is None:
+            return 0
+        pool = ProcessPool.acquire(self._runner.definition)
+        try:
+            for count in range(_MAX_RUNS if limit is None else limit):
+                if not await self._run_next_task(self._runner, pool):
+                    return count
+        finally:
+            await asyncio.gather(*pool.release())
         if limit is None:
             raise ConfigError(f"tasks are still due after {_MAX_RUNS:,} runs; pass limit=")
         return limit
 
-    async def _run_next_task(self, runner: Runner) -> bool:
+    async def _run_next_task(self, runner: Runner, pool: ProcessPool) -> bool:
         if self._outcome is None:
             start: Any = StartTasks(1, dict.fromkeys(runner.definition.tasks, 1), limit=1)
             if not self.execute(start):
                 return False
             group = HarnessGroup(self._execute_with_index, self.query)
-            execution = Execution(runner, next(TaskStore(runner.rows).running()), group)
+            execution = Execution(runner, next(TaskStore(runner.rows).running()), group, pool)
             self._isolated(execution.start)
-            outcome: Any = await execution.stopped
+            try:
+                outcome: Any = await asyncio.shield(execution.stopped)
+            except asyncio.CancelledError:
+                execution.cancel()
+                raise
             if execution.error is not None:
-                self.execute(outcome)
+                self._execute_without_caller(outcome)
                 raise execution.error
             self._outcome = outcome
         try:
@@ -441,6 +491,8 @@ def _has_schema_work(runner: Runner) -> bool:
 def _describe_failure(command: object) -> str:
     if isinstance(command, FireTimer):
         return f"the timer {command.key!r} would change nothing, and be tried again"
+    if isinstance(command, FailRun):
+        return "the task with this on_failure would be kept as failed"
     if isinstance(command, FinishRun):
         return "the task that returned this command would be kept as failed"
     return f"{preview(command)} would raise CommandFailed and change nothing"

@@ -37,6 +37,15 @@ _BRIEF_WAIT: Final = 2.0
 #: The share of the process's memory from which rows should move to a file. A snapshot may copy many.
 _LARGE_SHARE: Final = 1 / 3
 
+_PAUSE_REASONS: Final = {
+    "operator": "an operator has asked for that",
+    "crashes": "one leader after another vanished while it ran",
+    "full": "there is no room to keep more of its failed commands",
+}
+
+#: A member that reports only these is not unhealthy, which would hold up a rolling restart.
+_CURED_BY_DEPLOY: Final = ("code_changed", "task_hung", "task_delays_node")
+
 #: The part of `CATALOG` that is about timers, tasks, code and settings. None is a reason to put off a
 #: restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
@@ -64,6 +73,16 @@ BACKGROUND_PROBLEMS: Final = {
         "They may have run before. Check `mosaik task list`, and cancel those that must not run again. "
         "Then run `mosaik task release`, unless this is a copy for testing.",
     ),
+    "task_paused": (
+        "warning",
+        "The task {name} is paused, because {reason}. Calls waiting: {count:,}.",
+        "`mosaik task list --function` shows its calls. Remove the cause, and use `mosaik task resume`.",
+    ),
+    "task_suspected": (
+        "warning",
+        "The leader vanished during {count} runs in a row of the task {name}, which waits to run alone.",
+        "It goes on by itself. If it is what kills the leaders, use `mosaik task pause`.",
+    ),
     "task_failed": (
         "warning",
         "Tasks have failed and are set aside: {count:,}. One is `{name}`, with {error}.{sequel}",
@@ -73,12 +92,29 @@ BACKGROUND_PROBLEMS: Final = {
     "periodic_task_failed": (
         "warning",
         "The last run of the periodic task {name} failed with {error}.",
-        "It runs again by itself. The leader's log has the traceback.",
+        "It runs again by itself, unless it hangs. The leader's log has the traceback.",
     ),
     "task_unknown": (
         "warning",
         "The leader's code lacks the task {name}, so its calls and their queues wait.",
         "Deploy code that has a task of that name, or use `mosaik task list` and `mosaik task cancel`.",
+    ),
+    "task_hung": (
+        "warning",
+        "The task {name} does not stop on this node after a timeout or a cancellation. Its threads or "
+        "coroutines still take {count:,} of the slots of its concurrency.",
+        "Restart this node to free them. Give the task's calls timeouts, or declare it with "
+        "process=True, so that it can be killed.",
+    ),
+    "task_delays_node": (
+        "warning",
+        "This node was lately delayed while these tasks ran on threads: {names}.",
+        "Declare a task that computes with process=True.",
+    ),
+    "member_task_slow": (
+        "warning",
+        "A task hangs on {member}, or has delayed that member.",
+        "Its own status names the task. Declare one that computes or may hang with process=True.",
     ),
     "tasks_overdue": (
         "warning",
@@ -404,6 +440,11 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if delay := running.port.sharer.delay:
         code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
         yield problem(code, ms=delay.seconds * 1000)
+    if (runner := running.host.leader.task_runner) is not None:
+        for name, count in runner.hung_functions().items():
+            yield problem("task_hung", name=name, count=count)
+        if names := runner.delaying_functions():
+            yield problem("task_delays_node", names=", ".join(names))
 
 
 def _upgrade_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
@@ -511,6 +552,12 @@ def _task_problems(tasks: TaskHealth, *, is_leader: bool) -> Iterator[Problem]:
     counts = tasks.counts
     if counts.held:
         yield problem("tasks_held", count=counts.waiting)
+    for each in counts.functions:
+        if each.paused:
+            reason = _PAUSE_REASONS[each.paused]
+            yield problem("task_paused", name=each.name, reason=reason, count=each.waiting)
+    if task := tasks.suspect:
+        yield problem("task_suspected", name=task.name, count=task.lost_runs)
     if task := tasks.failed:
         sequel = "" if task.queue is None else " Its queue went on without it."
         if task.every_ms:
@@ -545,11 +592,13 @@ def _member_problems(
     reported = _reported_codes(running, bytes.fromhex(peer))
     if member.bonded and "code_changed" in reported:
         yield problem("code_changed", peer, member=name)
+    if member.bonded and not {"task_hung", "task_delays_node"}.isdisjoint(reported):
+        yield problem("member_task_slow", peer, member=name)
     if not member.bonded:
         found = problem("member_unreachable", peer, role=member.role, member=name, short=brief)
         # Without a quorum, no member can be removed.
         yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
-    elif codes := [code for code in reported if code != "code_changed"]:
+    elif codes := [code for code in reported if code not in _CURED_BY_DEPLOY]:
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
     elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():

@@ -18,6 +18,7 @@ versions are the same for both kinds, and are not behind this interface.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, Protocol
 
 from mosaik.consensus import Consensus, Submit
@@ -25,13 +26,41 @@ from mosaik.errors import ApplyError
 from mosaik.groups.runtime.machine.apply import Applier, ReplicaParts
 from mosaik.groups.runtime.machine.row_storage import Paging
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
-from mosaik.groups.runtime.machine.task_reports import TaskHealth, TaskReport
+from mosaik.groups.runtime.machine.task_reports import TaskFilter, TaskHealth, TaskReport
 from mosaik.groups.runtime.port import CorePort, Reply
 from mosaik.primitives.machine_record import MachineRecord
 from mosaik.state_machine.protocol.context import ApplyContext
 
 #: Submits a command as a caller on this node would. It raises `Offline`.
 Propose = Callable[[Any], asyncio.Future[Any]]
+
+
+class TaskRunner(Protocol):
+    """The functions of tasks that run on this node."""
+
+    def holding_starts(self) -> AbstractContextManager[None]:
+        """Start no task within this block."""
+        ...
+
+    async def wait_until_idle(self, timeout: float) -> None:
+        """Wait up to so many seconds for the runs to end, unless this node cannot serve as the leader."""
+        ...
+
+    async def drain(self, timeout: float) -> None:
+        """Do `wait_until_idle`, and then hand over the remaining runs. Starts must be held."""
+        ...
+
+    async def close(self, timeout: float) -> None:
+        """Start no task ever again, and `drain`."""
+        ...
+
+    def hung_functions(self) -> dict[str, int]:
+        """Count by name the functions that were told to stop a while ago, and still run."""
+        ...
+
+    def delaying_functions(self) -> list[str]:
+        """Return the names of the functions that ran on threads while the event loop was late."""
+        ...
 
 
 class Upgrade(NamedTuple):
@@ -103,8 +132,9 @@ class Leader(Protocol):
         """Do `schedule_work` after entries were applied."""
         ...
 
-    async def drain(self) -> None:
-        """Finish or hand over the running tasks within a short time, because the group is closing."""
+    @property
+    def task_runner(self) -> TaskRunner | None:
+        """None if the machine declares no task."""
         ...
 
     def on_state_replaced(self) -> None:
@@ -149,24 +179,28 @@ class Schedule(Protocol):
 class TaskAccess(Protocol):
     """The applied tasks, for an operator. Call a method before the next entry is applied.
 
-    An ``id`` of None stands for all failed tasks. Each command's result is the number of tasks concerned.
+    Each command's result is the number of tasks concerned.
     Where there is nothing to change, there is no command, so a group without tasks logs nothing new.
     """
 
-    def reports(self, *, failed: bool) -> Iterable[TaskReport]:
-        """Return all tasks or the failed ones, in the order of enqueueing."""
+    async def reports(self, wanted: TaskFilter, limit: int) -> list[TaskReport]:
+        """Return the first tasks that match, in the order of enqueueing."""
         ...
 
     def health(self) -> TaskHealth | None:
         """Sum the tasks up without reading them all. Return None if the machine has never had any."""
         ...
 
-    async def retries(self, id: str | None) -> list[object]:
+    async def retries(self, wanted: TaskFilter) -> list[object]:
         """Return the commands that retry failed tasks."""
         ...
 
-    async def cancellations(self, id: str | None) -> list[object]:
+    async def cancellations(self, wanted: TaskFilter) -> list[object]:
         """Return the commands that cancel tasks."""
+        ...
+
+    def pause(self, function: str, *, is_paused: bool) -> list[object]:
+        """Return the commands that pause or resume a function."""
         ...
 
     def release(self) -> list[object]:

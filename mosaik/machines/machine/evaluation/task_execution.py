@@ -2,24 +2,33 @@
 
 import asyncio
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable, iscoroutine
 from typing import Any, Final
 
-from mosaik._util.threads import LastingExecutor
+from msgspec.structs import replace
+
+from mosaik._util.spans import active_context
+from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
 from mosaik.errors import CodecError, Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
+from mosaik.machines.machine.processes.messages import Call, Raised, Returned
+from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
-from mosaik.machines.machine.tasks.run import LiveRun
+from mosaik.machines.machine.tasks.retry import with_jitter
+from mosaik.machines.machine.tasks.run import LiveRun, with_group
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
 from mosaik.state_machine.protocol.calls import Command, describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The tasks' own `concurrency` limits the threads.
-_threads: Final = LastingExecutor(sys.maxsize, "mosaik-task")
+_threads: Final = LastingExecutor(sys.maxsize, "mosaik-task", TASK_EXIT_WAIT)
+#: A result or an error. A coroutine could not pass on a thread's `StopIteration` by raising it.
+_Ending = tuple[object, BaseException | None]
 
 
 class Execution:
@@ -28,32 +37,39 @@ class Execution:
     Attributes:
         stopped: Done when the function has returned or raised. Its result is the outcome to propose.
         error: The exception of a run that has failed.
+        before_call: Awaited directly before the function is called.
+        is_on_thread: True while a thread runs the function.
+        cpu_seconds: Afterwards, how long that thread has computed.
+        thread_ended_at: The `time.monotonic` at which it was done.
     """
 
-    def __init__(self, runner: Runner, task: TaskState, group: Any) -> None:
+    def __init__(self, runner: Runner, task: TaskState, group: Any, pool: ProcessPool) -> None:
+        self._pool = pool
+        #: What a child process has raised, if it has.
+        self._raised: Raised | None = None
         self.task: Final = task
         self.method: Final = runner.definition.tasks[task.name]
         self._runner = runner
-        self._run = LiveRun(task.id, task.runs, group)
+        self._run = LiveRun(task.id, task.runs, group, task.scheduled_at)
         self._loop = asyncio.get_running_loop()
         self._coroutine: asyncio.Task[None] | None = None
         self.stopped: Final[asyncio.Future[FinishRun | FailRun]] = self._loop.create_future()
         self.error: BaseException | None = None
+        self.before_call: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
+        self.is_on_thread = False
+        self.cpu_seconds = 0.0
+        self.thread_ended_at = 0.0
 
     def start(self) -> None:
         """Call the function in a copy of the current context. It does not raise."""
-        runner = self._runner
-        try:
-            arguments = runner.read_command(TaskStore(runner.rows).call_of(self.task))
-            call = partial(
-                runner.definition.task_handlers[self.method.call].run, self._run, arguments
-            )
-            if self.method.is_async:
-                self._start_coroutine(call)
-            else:
-                _threads.submit(copy_context().run, self._call_in_thread, call)
-        except Exception as error:  # noqa: BLE001 - a validator may raise anything, and threads run out
-            self._on_raised(error)
+        if self.task.has_returned:
+            command = TaskStore(self._runner.rows).command_of(self.task)
+            self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
+            return
+        call = TaskStore(self._runner.rows).call_of(self.task)
+        name = f"mosaik task {self.task.name}"
+        self._coroutine = self._loop.create_task(self._execute(call), name=name)
+        self._coroutine.add_done_callback(self._on_done)
 
     @property
     def is_cancelled(self) -> bool:
@@ -61,52 +77,101 @@ class Execution:
 
     def cancel(self) -> None:
         """Ask the function to stop. A second request would interrupt its cleanup."""
-        if self._coroutine is not None and not self.is_cancelled:
+        if self._coroutine is not None and not (self.is_cancelled or self.is_on_thread):
             self._coroutine.cancel()
         self._run.is_cancelled = True
 
-    def failure(self, error: BaseException, *, is_final: bool = False) -> FailRun:
+    def failure(
+        self, error: BaseException, *, is_final: bool = False, has_returned: bool = False
+    ) -> FailRun:
         """Record an error, and return the outcome for it."""
         self.error = error
-        retry_ms = None if is_final else self.method.options.retry_ms(self.task.failures + 1)
+        retry_ms = None if is_final else self._retry_ms(error)
         site = ErrorSite.of(error, self._runner.node_label(), None, is_restricted=False)
-        return FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms, site)
+        if self._raised is not None:
+            site = ErrorSite(site.node, None, self._raised.frames)
+            error.__cause__ = site.as_cause()
+        outcome = FailRun(self.task.id, self.task.runs, describe_error(error), retry_ms, site)
+        if not TaskStore(self._runner.rows).is_converted:
+            return outcome
+        is_in_doubt = isinstance(error, TimeoutError | ChildProcessError)
+        return replace(outcome, is_in_doubt=is_in_doubt, has_returned=has_returned)
 
-    def _call_in_thread(self, call: Callable[[], object]) -> None:
+    def _retry_ms(self, error: BaseException) -> int | None:
+        task, options = self.task, self.method.options
+        delay_ms = options.retry_ms(task.failures + 1, error, is_periodic=bool(task.period))
+        # A test's harness gets exact delays.
+        return with_jitter(delay_ms, task) if delay_ms and self._runner.is_replica else delay_ms
+
+    async def _execute(self, call: bytes) -> None:
         try:
-            report = partial(self._on_returned, call())
-        except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
-            report = partial(self._on_raised, error)
-        with suppress(RuntimeError):  # The event loop may be closed.
-            self._loop.call_soon_threadsafe(report)
-
-    def _start_coroutine(self, call: Callable[[], Any]) -> None:
-        async def await_call() -> None:
-            try:
-                result = await call()
-            except (KeyboardInterrupt, GeneratorExit):
-                raise  # These are meant for the owner of the event loop.
-            except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
-                self._on_raised(error)
-            else:
-                self._on_result(result)
-
-        def on_done(_: object) -> None:
-            if not self.stopped.done():  # It was cancelled before its first step.
-                self._on_raised(asyncio.CancelledError())
-
-        self._coroutine = self._loop.create_task(await_call(), name=f"mosaik task {self.task.name}")
-        self._coroutine.add_done_callback(on_done)
-
-    def _on_returned(self, result: object) -> None:
-        """A decorator can make an ``async def`` look like a plain function, which returns a coroutine."""
-        if not isawaitable(result):
+            result, error = await self._call(call)
+        except (KeyboardInterrupt, GeneratorExit):
+            raise  # These are meant for the owner of the event loop.
+        except BaseException as raised:  # noqa: BLE001 - even `SystemExit` fails only the run
+            result, error = None, raised
+        if error is None:
             self._on_result(result)
-        elif self.is_cancelled and iscoroutine(result):
-            result.close()
-            self._on_raised(asyncio.CancelledError())
         else:
-            self._start_coroutine(lambda: result)
+            self._on_raised(error)
+
+    def _on_done(self, _: object) -> None:
+        if not self.stopped.done():  # It was cancelled before its first step.
+            self._on_raised(asyncio.CancelledError())
+
+    async def _call(self, call: bytes) -> _Ending:
+        if self.method.options.process:
+            return await self._call_in_process(call)
+        runner = self._runner
+        await self.before_call()
+        handler = runner.definition.task_handlers[self.method.call]
+        function = partial(handler.run, self._run, runner.read_command(call))
+        if self.method.is_async:
+            return await function(), None
+        result, error = await self._call_in_thread(function)
+        if not isawaitable(result):
+            return result, error
+        # A decorator can make an ``async def`` look like a plain function, which returns a coroutine.
+        if self.is_cancelled and iscoroutine(result):
+            result.close()
+            raise asyncio.CancelledError
+        return await result, None
+
+    async def _call_in_process(self, call: bytes) -> _Ending:
+        codec, group = self._runner.definition.command_codec, self._run.group
+
+        async def make_call() -> Call:
+            await self.before_call()
+            # The child does not know the record under which the stored call must be read.
+            current = codec.encode(self._runner.read_command(call))
+            return Call(with_group(self._run, None), current, group.node_name, active_context())
+
+        reply = await self._pool.run(self.task.name, make_call, group)
+        if isinstance(reply, Raised):
+            self._raised = reply
+            return (reply, None) if reply.is_in_result else (None, reply.rebuild())
+        return None if reply.value is None else reply, None
+
+    async def _call_in_thread(self, function: Callable[[], object]) -> _Ending:
+        endings = asyncio.Queue[_Ending]()
+
+        def work() -> None:
+            began_cpu = time.thread_time()
+            try:
+                ending: _Ending = function(), None
+            except BaseException as error:  # noqa: BLE001 - even `SystemExit` fails only the run
+                ending = None, error
+            self.cpu_seconds = time.thread_time() - began_cpu
+            self.thread_ended_at = time.monotonic()
+            with suppress(RuntimeError):  # The event loop may be closed.
+                self._loop.call_soon_threadsafe(endings.put_nowait, ending)
+
+        _threads.submit(copy_context().run, work)
+        self.is_on_thread = True
+        try:
+            return await endings.get()
+        finally:
+            self.is_on_thread = False
 
     def _on_raised(self, error: BaseException) -> None:
         self.stopped.set_result(self.failure(error, is_final=isinstance(error, Rejected)))
@@ -116,11 +181,15 @@ class Execution:
             command = None if result is None else self._encode(result)
         except Exception as error:  # noqa: BLE001 - the encoder of a registered type may raise anything
             # The work is done, so a retry would only repeat it.
-            self.stopped.set_result(self.failure(error, is_final=True))
+            self.stopped.set_result(self.failure(error, is_final=True, has_returned=True))
         else:
             self.stopped.set_result(FinishRun(self.task.id, self.task.runs, command))
 
     def _encode(self, result: object) -> bytes:
+        if isinstance(result, Raised):
+            raise result.rebuild()
+        if isinstance(result, Returned):  # The child may have imported newer code than this.
+            result = self._runner.definition.command_codec.decode(result.value)
         kind = type(result).__name__
         if not issubclass(type(result), Command):
             raise CodecError(

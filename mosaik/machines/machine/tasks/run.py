@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
 from threading import get_native_id
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -29,19 +30,29 @@ class TaskRun:
         id: See the attribute.
         attempt: See the attribute.
         group: What `group` returns, such as a mock.
+        scheduled_at: See the attribute. By default it is now.
 
     Attributes:
         id: The task's id, a UUID. It is the same in every run, also after a restore, and no other task
             has it. Give it to the receiver as an idempotency key. Each period of a periodic task has its own.
         attempt: The number of this run, from 1. It also counts the runs that a change of leader has
             interrupted, so it can exceed ``attempts``.
+        scheduled_at: The instant that the task is for, which is when it was first due. It is the same in
+            every run. Its zone is that of ``cron``, or UTC. A run that makes up for several has the earliest.
         is_cancelled: True once the run should stop: it was cancelled or has timed out, or this node no
             longer leads. A coroutine also gets `asyncio.CancelledError`. A plain function has only this.
     """
 
-    def __init__(self, id: str = "test", attempt: int = 1, group: Any = None) -> None:
+    def __init__(
+        self,
+        id: str = "test",
+        attempt: int = 1,
+        group: Any = None,
+        scheduled_at: datetime | None = None,
+    ) -> None:
         self.id: Final = id
         self.attempt: Final = attempt
+        self.scheduled_at: Final = scheduled_at or datetime.now(UTC)
         self.is_cancelled = False
         self._group = group
 
@@ -50,7 +61,8 @@ class TaskRun:
         """The group on this node, for example to query the state. Closing it has no effect.
 
         In a plain function, it has `query` and `execute`, which block and need no ``await``. Annotate the
-        run as `mosaik.blocking.TaskRun` to tell a type checker so.
+        run as `mosaik.blocking.TaskRun` to tell a type checker so. With ``process=True``, an ``async def``
+        has only those two as well, and awaits them.
         """
         if self._group is None:
             raise ConfigError("this TaskRun has no group; run the task through MachineHarness")
@@ -61,11 +73,16 @@ class TaskRun:
         return f"TaskRun({self.id!r}, attempt={self.attempt})"
 
 
+def with_group(run: TaskRun, group: Any) -> TaskRun:
+    """Return a copy of a run with another group. With None, it can go to another process."""
+    return TaskRun(run.id, run.attempt, group, run.scheduled_at)
+
+
 class LiveRun(TaskRun):
     """A run whose group lives on the running event loop, and may be used by any thread."""
 
-    def __init__(self, id: str, attempt: int, group: Any) -> None:
-        super().__init__(id, attempt, group)
+    def __init__(self, id: str, attempt: int, group: Any, scheduled_at: datetime) -> None:
+        super().__init__(id, attempt, group, scheduled_at)
         self._loop = asyncio.get_running_loop()
         self._loop_thread = get_native_id()
 

@@ -7,27 +7,32 @@ they lack: the end of earlier leaders' runs, and the start of due tasks. It call
 its term that appears in them, and proposes the outcome until the run disappears. Every applied entry and
 every due time wakes it, so nothing polls.
 
-A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node.
+A function may outlive its run, because a thread cannot be stopped. It then keeps its slot on this node,
+and the status names it. `mosaik.groups.runtime.task_drain` has the wait before a stop or a transfer.
 """
 
 import asyncio
 import logging
+import time
 from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
 from mosaik._util.pacing import Backoff
 from mosaik.consensus import Consensus
-from mosaik.errors import Offline
+from mosaik.errors import Offline, Rejected
 from mosaik.groups.runtime.machine.apply import Applier
 from mosaik.groups.runtime.machine.kind import Propose
 from mosaik.groups.runtime.port import CorePort, LeaderTerm
+from mosaik.groups.runtime.task_drain import HANDOVER_TIMEOUT
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.task_execution import Execution
+from mosaik.machines.machine.processes.pool import ProcessPool
 from mosaik.machines.machine.replication.leader.alarm import Alarm
+from mosaik.machines.machine.replication.leader.start_pacer import StartPacer
 from mosaik.machines.machine.replication.leader.tracing import start_traced
 from mosaik.machines.machine.tasks.commands import (
     AdoptTasks,
@@ -37,12 +42,23 @@ from mosaik.machines.machine.tasks.commands import (
     TaskCommand,
 )
 from mosaik.machines.machine.tasks.lifecycle import changed_periods, next_start
-from mosaik.machines.machine.tasks.store import Phase, TaskState, TaskStore, has_had_tasks
+from mosaik.machines.machine.tasks.retry import Retry
+from mosaik.machines.machine.tasks.store import (
+    Phase,
+    TaskState,
+    TaskStore,
+    change_stamp,
+    has_had_tasks,
+)
 
 log = logging.getLogger("mosaik.groups")
 
-#: Seconds for which a closing leader lets its runs finish, and again waits for the log to take the others.
-_CLOSE_GRACE: Final = 1.0
+#: Seconds after which a function that was told to stop counts as hung.
+_HUNG_AFTER: Final = 3.0
+#: A thread has delayed the node if it has computed for so many seconds, and the loop was as late at its end.
+_LONG_COMPUTING: Final = 0.1
+#: Seconds for which the status tells of that. A stalled node cannot answer until it is over.
+_DELAY_REPORTED: Final = 300.0
 #: The first and the longest delay in seconds before an outcome is proposed again.
 _FIRST_RETRY: Final = 0.05
 _LONGEST_RETRY: Final = 5.0
@@ -53,9 +69,22 @@ class _Run:
     """A run of this leader. ``timer`` is its timeout, and later the next proposal of its ``outcome``."""
 
     execution: Execution
-    timer: asyncio.TimerHandle
+    timer: asyncio.TimerHandle | None = None
     outcome: TaskCommand | None = None
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_RETRY, _LONGEST_RETRY))
+
+
+@dataclass(slots=True)
+class _Lull:
+    """Nothing starts before `due_ms`, if at all, while the rows have this `change_stamp`.
+
+    That was last checked at this applied `index`, with the next turn set for `timer_at`.
+    """
+
+    stamp: object
+    due_ms: int | None
+    index: int = 0
+    timer_at: float = 0.0
 
 
 class TaskWorker:
@@ -79,9 +108,16 @@ class TaskWorker:
         #: The applied index and the `run_stamps` with which `_runs` was last compared.
         self._seen_index = 0
         self._seen_stamps: dict[str, int] = {}
+        self._lull: _Lull | None = None
         self._runs: Final[dict[str, _Run]] = {}
-        #: The functions that have outlived their runs.
-        self._lingering: Final[set[Execution]] = set()
+        #: The functions that have outlived their runs, and since when.
+        self._lingering: Final[dict[Execution, float]] = {}
+        #: By name, when a run on a thread last delayed the node.
+        self._delayed_at: Final[dict[str, float]] = {}
+        self._pacer = StartPacer()
+        self._holds = 0
+        #: Held from the first run of a term to the end of that term.
+        self._pool: ProcessPool | None = None
         self._is_closing = False
         self._is_idle: Final = asyncio.Event()
 
@@ -94,12 +130,18 @@ class TaskWorker:
             self._has_adopted = False
             self._seen_index = 0
             self._seen_stamps = {}
+            self._lull = None
             for id in [*self._runs]:
                 self._forget(id)
             self._is_idle.set()
+            if self._pool is not None:
+                self._pool.release()
+                self._pool = None
 
     def poll(self, core: Consensus) -> None:
         """At the leader, start and stop functions, and propose what is due. The state must be readable."""
+        if self._is_in_lull(core):
+            return
         runner, applier, leadership = self._runner, self._applier, self._leadership
         if leadership is None or not (runner.definition.tasks or has_had_tasks(runner.rows)):
             return
@@ -112,11 +154,29 @@ class TaskWorker:
             self._follow_rows(store, leadership.term)
         if self._alarm.is_ringing:
             return
-        if self._is_closing:
+        if self._is_closing or self._holds:
             if not self._runs:
                 self._is_idle.set()
         elif self._has_adopted or self._adopt(store, core):
             self._start_due(store, core)
+
+    def _is_in_lull(self, core: Consensus) -> bool:
+        """Return True if nothing has changed or become due. Tasks that wait thus cost a turn no search."""
+        lull, turns, index = self._lull, self._port.turns, self._applier.applied
+        if lull is None:
+            return False
+        if index == lull.index and turns.timer_at == lull.timer_at:
+            return True
+        if lull.stamp != change_stamp(self._runner.rows):
+            return False
+        if lull.due_ms is not None:
+            now = self._loop.time()
+            if (delay_ms := lull.due_ms - core.log_time(now)) <= 0:
+                return False
+            turns.request_by(now + delay_ms / 1000)
+        lull.index = index
+        lull.timer_at = turns.timer_at
+        return True
 
     def _adopt(self, store: TaskStore, core: Consensus) -> bool:
         """Propose what a new leader must change. Return True if there is nothing."""
@@ -137,8 +197,12 @@ class TaskWorker:
         slots = {name: each.options.concurrency - taken[name] for name, each in declared}
         now = self._loop.time()
         time_ms = core.log_time(now)
-        if (upcoming := next_start(store, slots, time_ms)) is not None:
+        upcoming = next_start(store, slots, time_ms)
+        self._lull = _Lull(change_stamp(self._runner.rows), upcoming[0] if upcoming else None)
+        if upcoming is not None:
             due_ms, task = upcoming
+            if due_ms <= time_ms and not self._port.is_quorum(lambda _: True):
+                return  # A later leader would commit the start, and count the run as lost.
             self._alarm.poll(task, due_ms - time_ms, now, [StartTasks(core.view.term, slots)])
 
     def _follow_rows(self, store: TaskStore, term: int) -> None:
@@ -161,12 +225,25 @@ class TaskWorker:
 
     def _begin(self, task: TaskState) -> None:
         port = self._port
-        execution = Execution(self._runner, task, port.borrow_handle())
-        timeout = execution.method.options.timeout
-        run = _Run(execution, self._later(timeout, lambda: self._on_timeout(run)))
+        self._pool = self._pool or ProcessPool.acquire(self._runner.definition)
+        execution = Execution(self._runner, task, port.borrow_handle(), self._pool)
+        run = _Run(execution)
+        execution.before_call = partial(self._admit, task.id)
         self._runs[task.id] = run
         execution.stopped.add_done_callback(lambda _: port.guarded(partial(self._on_stopped, run)))
         port.isolation.run(start_traced, execution, port.traces, self._runner.rows)
+
+    async def _admit(self, id: str) -> None:
+        """Wait until a run may call its function. Its timeout counts from then."""
+        await self._pacer.wait_for_turn()
+        run = self._runs[id]
+        timeout = run.execution.method.options.timeout
+        run.timer = self._later(timeout, partial(self._on_timeout, run))
+        durations = self._port.activity.task_durations[run.execution.task.name]
+        began = self._loop.time()
+        run.execution.stopped.add_done_callback(
+            lambda _: durations.observe(self._loop.time() - began)
+        )
 
     def _later(self, seconds: float, work: Callable[[], None]) -> asyncio.TimerHandle:
         return self._loop.call_later(seconds, self._port.guarded, work)
@@ -176,8 +253,7 @@ class TaskWorker:
 
     def _on_timeout(self, run: _Run) -> None:
         execution = run.execution
-        # A cancelled run keeps its queue until it has stopped. No retry waits for it.
-        if not execution.stopped.done() and not execution.is_cancelled:
+        if not execution.stopped.done():
             timeout = execution.method.options.timeout
             error = TimeoutError(
                 f"the run took more than {timeout:g} s, which is the task's timeout"
@@ -186,16 +262,22 @@ class TaskWorker:
 
     def _on_stopped(self, run: _Run) -> None:
         execution = run.execution
+        lateness = time.monotonic() - execution.thread_ended_at
+        if min(execution.cpu_seconds, lateness) >= _LONG_COMPUTING:
+            self._delayed_at[execution.task.name] = self._loop.time()
         if execution in self._lingering:
-            self._lingering.remove(execution)
+            del self._lingering[execution]
             if self._leadership is not None:
+                self._lull = None
                 self._port.turns.request()
         if self._is_current(run) and run.outcome is None:
             self._conclude(run, execution.stopped.result())
 
     def _conclude(self, run: _Run, outcome: TaskCommand) -> None:
         if isinstance(outcome, FailRun):
-            if self._is_closing:  # The application may have closed what the function uses.
+            is_verdict = outcome.has_returned or isinstance(run.execution.error, Rejected | Retry)
+            if self._is_closing and not is_verdict:
+                # The application may have closed what the function uses.
                 outcome = HandOverRun(outcome.id, outcome.run)
             elif not run.execution.is_cancelled:
                 self._log_failure(run.execution, outcome)
@@ -220,10 +302,11 @@ class TaskWorker:
             repeat_later()
 
     def _stop(self, run: _Run) -> None:
-        run.timer.cancel()
+        if run.timer is not None:
+            run.timer.cancel()
         if not run.execution.stopped.done():
             run.execution.cancel()
-            self._lingering.add(run.execution)
+            self._lingering.setdefault(run.execution, self._loop.time())
 
     def _forget(self, id: str) -> None:
         self._stop(self._runs.pop(id))
@@ -233,9 +316,11 @@ class TaskWorker:
         if not self._port.failures.is_news((task.name, type(error), outcome.retry_ms is None)):
             return
         message = f"task {task.name} ({task.id}) failed with {type(error).__name__}"
-        if outcome.retry_ms is None and not task.every_ms:
+        if outcome.retry_ms is None and not task.period:
             activity.remember("task_failed", message, logging.WARNING)
             level, sequel = logging.ERROR, "is kept for `mosaik task retry`"
+            if task.is_replaced or execution.method.options.on_failure is not None:
+                sequel = "gets no further run"
         else:
             level, sequel = logging.WARNING, "will be tried again"
         extra = activity.log_fields("task_failed", task=task.name, task_id=task.id)
@@ -243,19 +328,53 @@ class TaskWorker:
         name = self._port.name
         log.log(level, template, name, message, task.runs, sequel, exc_info=error, extra=extra)
 
-    # -- closing ------------------------------------------------------------------------------------
+    # -- `TaskRunner` -------------------------------------------------------------------------------
 
-    async def drain(self) -> None:
-        """Start nothing more. Let the runs finish, and hand over those that take longer."""
+    def hung_functions(self) -> dict[str, int]:
+        limit = self._loop.time() - _HUNG_AFTER
+        return Counter(each.task.name for each, since in self._lingering.items() if since <= limit)
+
+    def delaying_functions(self) -> list[str]:
+        limit = self._loop.time() - _DELAY_REPORTED
+        names = {name for name, at in self._delayed_at.items() if at > limit}
+        if not names and (delay := self._port.sharer.delay) and delay.cause == "threads":
+            executions = (*self._lingering, *(run.execution for run in self._runs.values()))
+            names = {each.task.name for each in executions if each.is_on_thread}
+        return sorted(names)
+
+    @contextmanager
+    def holding_starts(self) -> Generator[None]:
+        self._holds += 1
+        self._lull = None
+        try:
+            yield
+        finally:
+            self._holds -= 1
+            if self._leadership is not None:
+                self._port.turns.request()
+
+    async def close(self, timeout: float) -> None:
         self._is_closing = True
-        await self._wait_until_idle()
+        self._lull = None
+        await self.drain(timeout)
+
+    async def drain(self, timeout: float) -> None:
+        await self.wait_until_idle(timeout)
         for run in self._runs.values():
             if run.outcome is None:
-                self._conclude(run, HandOverRun(run.execution.task.id, run.execution.task.runs))
-        await self._wait_until_idle()
+                task = run.execution.task
+                if self._port.failures.is_news((task.name, HandOverRun)):
+                    template = (
+                        "%s: task %s is interrupted after task_grace_period, and will run again"
+                    )
+                    log.warning(template, self._port.name, task.name)
+                self._conclude(run, HandOverRun(task.id, task.runs))
+        await self.wait_until_idle(HANDOVER_TIMEOUT)
 
-    async def _wait_until_idle(self) -> None:
-        if self._leadership is not None and (self._runs or self._alarm.is_ringing):
+    async def wait_until_idle(self, timeout: float) -> None:
+        can_serve = self._leadership is not None and not self._port.fenced.value
+        if can_serve and (self._runs or self._alarm.is_ringing):
             self._is_idle.clear()
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._is_idle.wait(), _CLOSE_GRACE)
+                async with asyncio.timeout(timeout):
+                    await self._is_idle.wait()
