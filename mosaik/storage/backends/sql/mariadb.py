@@ -183,10 +183,8 @@ class MariaDBDialect:
         return new.on_duplicate_key_update(rest)
 
     def conditional_insert(self, count: int, has_witness: bool) -> None:
-        del (
-            count,
-            has_witness,
-        )  # InnoDB updates a row in place, so counting every write stays cheap.
+        # InnoDB updates a row in place, so counting every write stays cheap.
+        del count, has_witness
 
     def setting_expressions(self, connection: Connection) -> Mapping[str, str]:
         from sqlalchemy import bindparam, text
