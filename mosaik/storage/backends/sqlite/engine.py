@@ -389,6 +389,8 @@ class SqliteEngine:
         pages = self._pragma("page_count") - self._pragma("freelist_count")
         # One copy is in a temporary file, and one in the WAL.
         self._space.require_for_rewrite(2 * pages * self._pragma("page_size"), self._url)
+        # After a crash, a WAL that both deletes a log and cuts the file would be refused as stale.
+        self.sync()
         try:
             self._cursor.execute("VACUUM")
         except sqlite3.Error as error:
