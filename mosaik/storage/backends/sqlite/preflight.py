@@ -10,13 +10,15 @@ After a crash, the merged store continues the other without a gap. Confirming th
 WAL holds. The files are refused if the WAL would instead
 
 - turn the database into another store,
-- shorten a log, and thereby fall below the watermark or cut the file, or
+- shorten a log, and thereby fall below the watermark or cut the file,
+- add a corrupt segment to an intact database, because some of its pages were in an earlier WAL, or
 - break the trees of an intact database. That takes a scan, which that confirmation spares a large one.
 
 A shorter log alone proves nothing: a crash during a checkpoint can leave the record of a truncation beside
 the entries that it removed. The WAL is then applied, but a copy of the database is kept.
 """
 
+import filecmp
 import logging
 import shutil
 import sqlite3
@@ -32,8 +34,9 @@ from mosaik.errors import CorruptEntry
 from mosaik.primitives.encryption import keys_in_use, require_key
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.backends.saved_copy import copy_synced
-from mosaik.storage.store.format.encrypted import decrypt_meta
+from mosaik.storage.store.format.encrypted import decrypt_meta, decrypt_segment
 from mosaik.storage.store.format.metadata import STORE_KEY, LogRecord, log_record, store_record
+from mosaik.storage.store.format.segments import is_valid_segment
 from mosaik.storage.store.format.watermark import Mark, Watermark
 
 _logger = logging.getLogger(__name__)
@@ -47,6 +50,9 @@ _MERGED: Final = f"mode=ro&vfs={SQLITE_VFS_WITHOUT_LOCKS}"
 _RANGES: Final = """
     SELECT CAST(first AS INTEGER), coalesce(substr(CAST(entries AS BLOB), 1, 8), x'')
     FROM mosaik_rows WHERE log = ? ORDER BY first DESC"""
+_SEGMENTS_AFTER: Final = """
+    SELECT first, entries FROM mosaik_rows
+    WHERE log = ? AND first > ? AND typeof(first) = 'integer' AND typeof(entries) = 'blob'"""
 _METAS: Final = """
     SELECT log, record FROM mosaik_meta WHERE typeof(log) = 'blob' AND typeof(record) = 'blob'"""
 #: The last one stands for a missing table.
@@ -56,6 +62,7 @@ _UNREADABLE: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQL
 class _Log(NamedTuple):
     record: LogRecord
     end: int
+    newest_segment: int
 
     @property
     def progress(self) -> tuple[int, int]:
@@ -68,6 +75,7 @@ class _View:
     def __init__(self, driver: sqlite3.Connection, url: str) -> None:
         self._driver = driver
         self.store = b""
+        self._peer = b""
         self.key_ids: tuple[str, ...] = ()
         self.pages = 0
         self.logs: dict[bytes, _Log] = {}
@@ -80,25 +88,40 @@ class _View:
     def _read_logs(self, metas: dict[bytes, bytes], url: str) -> None:
         owner = store_record.decode(metas.pop(STORE_KEY, b""), url=url)
         self.store = owner.store
+        self._peer = owner.peer
         keys = keys_in_use().keys if owner.key_ids else ()
         self.key_ids = owner.key_ids
         for group, stored in metas.items():
             with _ignoring_corruption(), closing(self._driver.execute(_RANGES, (group,))) as ranges:
                 meta = decrypt_meta(keys, owner.peer, group, stored) if keys else stored
                 record = log_record.decode(meta or b"", url=url)
-                _, last = ranges.fetchone() or (0, b"")
-                self.logs[group] = _Log(record, max(int.from_bytes(last), record.last_pruned.index))
+                first, last = ranges.fetchone() or (0, b"")
+                end = max(int.from_bytes(last), record.last_pruned.index)
+                self.logs[group] = _Log(record, end, first)
 
     def has_entries_after(self, group: bytes, index: int) -> bool:
         """Return whether a log has no gap between an index and its end."""
-        record, expected = self.logs[group]
-        index = max(index, record.last_pruned.index)
+        expected = self.logs[group].end
         with _ignoring_corruption(), closing(self._driver.execute(_RANGES, (group,))) as ranges:
             for first, last in ranges:
                 if expected <= index or not first or int.from_bytes(last) != expected:
                     break
                 expected = first - 1
         return expected <= index
+
+    def has_corrupt_segment_after(self, group: bytes, old: _Log) -> bool:
+        """Return whether a segment is corrupt that the log did not have in an older state."""
+        values = group, old.newest_segment
+        with _ignoring_corruption(), closing(self._driver.execute(_SEGMENTS_AFTER, values)) as rows:
+            return any(
+                first > old.end and not self._is_valid(group, first, blob) for first, blob in rows
+            )
+        return False
+
+    def _is_valid(self, group: bytes, first: int, stored: bytes) -> bool:
+        if self.key_ids:
+            return decrypt_segment(keys_in_use().keys, self._peer, group, first, stored) is not None
+        return is_valid_segment(first, stored)
 
     def is_intact(self) -> bool:
         with _ignoring_corruption():
@@ -120,11 +143,14 @@ def require_matching_wal(database: Path, watermark: Path, url: str) -> None:
             shortened = []  # After half a checkpoint, above all of a VACUUM, a log may end anywhere.
         is_small = database.stat().st_size <= _SCAN_BYTES
         needs_scan = is_small or bool(short) or not _continues(alone, merged)
+        is_broken = any(merged.has_corrupt_segment_after(*each) for each in alone.logs.items()) or (
+            needs_scan and not merged.is_intact()
+        )
         if (
             len({alone.store, merged.store} - {b""}) > 1
             or short.intersection(shortened)
             or (shortened and merged.pages < alone.pages)
-            or (needs_scan and not merged.is_intact() and alone.is_intact())
+            or (is_broken and alone.is_intact())
         ):
             raise mismatched(database, "wal", url)
         if any(group in merged.logs for group in shortened):
@@ -175,6 +201,9 @@ def _continues(alone: _View, merged: _View) -> bool:
 
 
 def _keep_copy(database: Path) -> None:
+    copies = [each / database.name for each in database.parent.glob("*.rescued")]
+    if any(each.is_file() and filecmp.cmp(each, database, shallow=False) for each in copies):
+        return  # An open that fails later on may be repeated without end.
     directory = Path(mkdtemp(".rescued", "mosaik-", database.parent))
     try:
         copy_synced(database, directory / database.name, mode=0o600)

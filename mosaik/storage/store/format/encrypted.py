@@ -123,7 +123,7 @@ class EncryptedEngine:
             ]
         encrypted: list[tuple[int, bytes]] = []
         for first, blob in segments:
-            message = key.encrypt(blob[HEAD_SIZE:], self._segment_context(log, first, blob))
+            message = key.encrypt(blob[HEAD_SIZE:], _segment_context(self._peer, log, first, blob))
             encrypted.append((first, blob[:HEAD_SIZE] + message))
         return replace(change, segments=encrypted, meta=meta)
 
@@ -132,13 +132,13 @@ class EncryptedEngine:
         return first, segment or stored[:HEAD_SIZE].ljust(len(stored), b"\0")
 
     def _decrypt_segment(self, log: bytes, first: int, stored: bytes) -> bytes | None:
-        records = _decrypt(
-            self._keys, stored[HEAD_SIZE:], self._segment_context(log, first, stored)
-        )
-        return stored[:HEAD_SIZE] + records if records is not None else None
+        return decrypt_segment(self._keys, self._peer, log, first, stored)
 
-    def _segment_context(self, log: bytes, first: int, segment: bytes) -> bytes:
-        return b"segment" + self._peer + log + first.to_bytes(8) + segment[:HEAD_SIZE]
+
+def decrypt_segment(keys: Keys, peer: bytes, log: bytes, first: int, stored: bytes) -> bytes | None:
+    """Return a segment, or None if it fails authentication with every key."""
+    records = _decrypt(keys, stored[HEAD_SIZE:], _segment_context(peer, log, first, stored))
+    return stored[:HEAD_SIZE] + records if records is not None else None
 
 
 def decrypt_meta(keys: Keys, peer: bytes, log: bytes, stored: bytes) -> bytes | None:
@@ -155,3 +155,7 @@ def _decrypt(keys: Keys, message: bytes, context: bytes) -> bytes | None:
 
 def _meta_context(peer: bytes, log: bytes) -> bytes:
     return b"meta" + peer + log
+
+
+def _segment_context(peer: bytes, log: bytes, first: int, segment: bytes) -> bytes:
+    return b"segment" + peer + log + first.to_bytes(8) + segment[:HEAD_SIZE]

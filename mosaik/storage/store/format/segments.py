@@ -251,6 +251,14 @@ def read_runs(segments: ReadSegments, first: int, last: int, limit: int) -> Iter
                 return
 
 
+def is_valid_segment(first: int, blob: bytes) -> bool:
+    """Return whether every entry of a segment passes its checksum."""
+    try:
+        return bool([*_read_segment(first, blob, first, _last_of(first, blob))])
+    except Corruption:
+        return False
+
+
 def _read_segment(first: int, blob: bytes, index: int, last: int) -> Iterator[Run]:
     """Yield a segment's entries from ``index`` to its end or to ``last``."""
     last = min(last, _last_of(first, blob))
