@@ -59,6 +59,7 @@ from mosaik.storage.backends.rocksdb.preflight import (
     SAVED_COPY_NAME,
     check_records,
     has_leftovers,
+    release_saved_files,
     remove_options_files,
     require_consecutive_logs,
     require_current_file,
@@ -365,7 +366,7 @@ class RocksdbEngine:
         return self._saved_copy.exists
 
     def discard_saved_copy(self) -> None:
-        self._saved_copy.discard()
+        release_saved_files(self._path, self._db.latest_sequence_number(), self._url)
 
     def rewrite(self) -> None:
         """Flush the write-ahead log, which deletes it, and compact every table file."""

@@ -21,7 +21,8 @@ files. `require_current_file` refuses a store that has been used before.
 
 *Files of a later state.* RocksDB deletes the table files that its MANIFEST does not name, although it may be
 the MANIFEST that is outdated. If `has_leftovers`, the files are saved, and the watermark decides. It would
-miss a gap between two write-ahead logs, so `require_consecutive_logs` refuses that.
+miss a gap between two write-ahead logs, so `require_consecutive_logs` refuses that. If the watermark is
+outdated too, only the sequence numbers in the saved tables tell; see `release_saved_files`.
 
 *A torn last write.* After a power failure the last batch may contain zeros in place of some pages. RocksDB
 then reports a checksum error and never opens the store again, although the batch was never acknowledged.
@@ -32,6 +33,7 @@ RocksDB's refusal stands.
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise
@@ -54,6 +56,11 @@ ROCKSDB_REMEDY: Final = (
 SAVED_COPY_NAME: Final = "set-aside"
 
 _DATA_FILES: Final = ("CURRENT", "MANIFEST-*", "[0-9]*.log", "[0-9]*.sst", "[0-9]*.blob")
+#: A complete table file ends with this magic number, and has its properties in its last bytes.
+_TABLE_MAGIC: Final = (0x88E241B785F4CFF7).to_bytes(8, "little")
+_TABLE_TAIL: Final = 4096
+#: The last match is ``rocksdb.key.largest.seqno``, which shares its prefix with the property before it.
+_LARGEST_SEQUENCE: Final = re.compile(rb".*key\.largest\.seqno(.{10})", re.DOTALL)
 
 
 def saved_files(directory: Path) -> SavedDirectory:
@@ -130,6 +137,38 @@ def has_leftovers(directory: Path) -> bool:
     logs, oldest = _logs_and_oldest_live(directory)
     tables = [int(path.stem) for path in directory.glob("*.sst") if path.stem.isdecimal()]
     return [*logs] != [oldest] and max(tables, default=0) > oldest
+
+
+def release_saved_files(directory: Path, sequence: int, url: str) -> None:
+    """Discard the saved copy, unless its tables hold writes after the last recovered ``sequence`` number.
+
+    A power failure can leave one such table, if a flush overtook the sync of a write that was never
+    acknowledged. The copy is then kept. More of them are refused.
+    """
+    saved = saved_files(directory)
+    later = sorted(it.name for it in saved.path.glob("*.sst") if _largest_sequence(it) > sequence)
+    if len(later) > 1:
+        raise CorruptEntry(
+            0,
+            f"RocksDB's {later[-1]} is of a later state than its MANIFEST, as after an older copy was "
+            f"laid over the store. The files are unchanged. Move {directory} aside, and copy the "
+            "original store again or restore a backup",
+            url=url,
+        )
+    if later:
+        saved.archive()
+        _logger.warning("the store lacks writes of %s, which is kept in %s-*", later[0], saved.path)
+    else:
+        saved.discard()
+
+
+def _largest_sequence(table: Path) -> int:
+    """Return the highest sequence number in a table file, or 0 if the file does not tell."""
+    with table.open("rb") as file:
+        file.seek(max(0, table.stat().st_size - _TABLE_TAIL))
+        tail = file.read()
+    found = _LARGEST_SEQUENCE.match(tail)
+    return wal.varint(found[1]) if found and tail.endswith(_TABLE_MAGIC) else 0
 
 
 def require_consecutive_logs(directory: Path, url: str) -> None:

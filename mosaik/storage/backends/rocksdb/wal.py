@@ -125,13 +125,14 @@ def oldest_live_log(manifest: bytes) -> int:
     for record in _records(manifest, verify=False):
         body = manifest[record.offset + _HEADER.size : record.end if record.valid else None]
         if record.type in _BATCH_STARTS and body.startswith(_LOG_NUMBER_TAG):
-            oldest = max(oldest, _varint(body[1 : 1 + _MAX_VARINT]))
+            oldest = max(oldest, varint(body[1 : 1 + _MAX_VARINT]))
         if not record.valid:
             break
     return oldest
 
 
-def _varint(data: bytes) -> int:
+def varint(data: bytes) -> int:
+    """Return the number of variable length with which ``data`` begins."""
     number = 0
     for position, byte in enumerate(data):
         number |= (byte & 0x7F) << 7 * position
