@@ -38,7 +38,7 @@ from mosaik._system.file_lock import FileLock
 from mosaik._system.fs import HeldDirectory, stat_if_exists
 from mosaik._system.shortage import may_be_shortage
 from mosaik._system.syncs import sync_directory
-from mosaik.errors import StorageError, StorageLost, UnexpectedStore
+from mosaik.errors import StorageError, StorageFull, StorageLost, UnexpectedStore
 from mosaik.storage.engine import Change, Engine, ListsFiles
 from mosaik.storage.store.fork_safety import close_engine, register_engine
 from mosaik.storage.store.format.segments import all_segments
@@ -126,7 +126,15 @@ class FileGuard:
     def replacing_files(self) -> Generator[None]:
         """Let the engine shrink or replace its files."""
         self._seen = {path: seen for path, seen in self._seen.items() if path in self._sidecars}
-        yield
+        try:
+            yield
+        except StorageFull:
+            raise
+        except (
+            BaseException
+        ):  # The engine may be closed, and its next open checks what it has left.
+            self._is_rescue_over = True
+            raise
         self.check()
 
     def copies(self) -> list[Path]:
