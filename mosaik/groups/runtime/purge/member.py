@@ -98,6 +98,7 @@ class Purger:
         #: The purge in which this member's turn has failed, and when to repeat it.
         self._failed_index, self._retry_at = 0, -inf
         self._backoff: Final = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
+        self._retry: asyncio.TimerHandle | None = None
         group.host.on_purge = self._start
 
     @property
@@ -123,6 +124,8 @@ class Purger:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
+        if self._retry is not None:
+            self._retry.cancel()
 
     def _start(self) -> None:
         if self.record.index and (self._task is None or self._task.done()):
@@ -130,10 +133,14 @@ class Purger:
 
     async def _run(self) -> None:
         self._held_at = self._loop.time()
+        if self._retry is not None:
+            self._retry.cancel()
         while self._may_have_work():
-            if self.record.index != self._failed_index or self._loop.time() >= self._retry_at:
-                with suppress(MosaikError):  # The group has no leader, or the store is closed.
-                    await self._try_turn()
+            if self.record.index == self._failed_index and self._loop.time() < self._retry_at:
+                self._retry = self._loop.call_at(self._retry_at + POLL, self._start)
+                return
+            with suppress(MosaikError):  # The group has no leader, or the store is closed.
+                await self._try_turn()
             await asyncio.sleep(POLL)
 
     def _may_have_work(self) -> bool:
