@@ -1,5 +1,6 @@
 """A machine with a marked value, and the search for that value in files."""
 
+import asyncio
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -45,6 +46,7 @@ async def add_until(handle: Any, results: list[int], stop: list[object]) -> None
     """Keep a group under load. Any error ends it."""
     while not stop:
         results.append((await handle.execute(People.add(), timeout=60)).result)
+        await asyncio.sleep(0.02)  # Virtual time passes only while everything waits.
 
 
 def holders(directory: Path) -> list[str]:

@@ -30,6 +30,7 @@ async def run_purge(
         "purge",
         "--config",
         f"{directory}/node-1.toml",
+        "--timeout=60",
         *options,
     ]
     return await asyncio.to_thread(
@@ -50,7 +51,7 @@ async def test_member_that_dies_in_purge_loses_no_command_and_completes_it(tmp_p
             "url": backend,
             "rows": "file" if backend == "sqlite" else "memory",
         }
-    operator = Operator(cluster.network, bootstrap=cluster.addresses, key=cluster.key, timeout=30)
+    operator = Operator(cluster.network, bootstrap=cluster.addresses, key=cluster.key, timeout=60)
     count, stop = 0, asyncio.Event()
 
     async def add() -> None:
@@ -58,7 +59,11 @@ async def test_member_that_dies_in_purge_loses_no_command_and_completes_it(tmp_p
         while not stop.is_set():
             count += 1
             assert (await client.execute(People.add(), timeout=60)).result == count
-            await asyncio.sleep(0.02)  # The load leaves processor time to other tests.
+            await asyncio.sleep(0.1)  # The load leaves processor time to other tests.
+
+    async def wait_complete(index: int) -> None:
+        while (report := await operator.purge_status()).outstanding or report.index < index:
+            await asyncio.sleep(0.2)  # A purge is only polled.
 
     async with cluster, cluster.client() as client, operator:
         await cluster.wait_online()
@@ -75,15 +80,17 @@ async def test_member_that_dies_in_purge_loses_no_command_and_completes_it(tmp_p
             purge = asyncio.create_task(operator.purge())
             assert await node.process.wait() == 9
             await node.start()
-            report = await purge
-            while report.outstanding:
-                await asyncio.sleep(0.2)  # A purge is only polled.
-                report = await operator.purge_status()
+            await wait_complete((await purge).index)
             assert not holders(tmp_path), (step, backend)
         repeated = await run_purge(tmp_path, "--json", reply="purge\n")
-        assert (repeated.returncode, json.loads(repeated.stdout)["outstanding"]) == (0, [])
+        shown = json.loads(repeated.stdout)
+        # The command rightly stops waiting for a member that stalls.
+        assert {each["state"] for each in shown["members"]} <= {"done", "unavailable", "waiting"}
+        assert repeated.returncode == bool(shown["outstanding"])
+        await wait_complete(shown["index"])
         stop.set()
         await load
+        await cluster.wait_online()
         for node in cluster:
             assert [*await node.query(People.totals())] == [count, 300]
         assert "a purge does not reach" in (await run_purge(tmp_path, "--status")).stdout

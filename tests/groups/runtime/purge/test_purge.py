@@ -30,6 +30,8 @@ from mosaik.primitives.encryption import EncryptionKey
 from mosaik.primitives.membership import Replica
 from mosaik.state_machine.protocol.events import EventRequest
 from mosaik.storage.backends.free_space import FreeSpace
+from mosaik.storage.backends.lmdb import engine as lmdb_engine
+from mosaik.storage.backends.saved_copy import rename_synced
 from mosaik.storage.snapshots import file
 from mosaik.storage.store.store import EngineStore
 from tests.groups.fakes import KEY, fast
@@ -169,7 +171,6 @@ async def test_watcher_that_is_behind_is_told_of_lost_events(nodes: Nodes) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.real_time
 @pytest.mark.parametrize("backends", [BACKENDS, BACKENDS[:1]], ids=["three", "one"])
 async def test_purge_under_load_erases_value_and_fails_no_command(
     nodes: Nodes, backends: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
@@ -242,6 +243,7 @@ async def test_corrupt_new_snapshot_deletes_nothing(
         patch.setattr(file, "_publish", corrupt)
         (member,) = (await group.purge()).members
     assert (member.state, nodes.snapshots("lmdb")) == ("failed", before)
+    await until(group._running.purger._task.done)  # It does not poll until its next attempt.
     assert not (await group.inspect()).log.pruned_index
     assert not (await group.purge()).outstanding
     assert not holders(nodes.directory)
@@ -257,6 +259,23 @@ async def test_rewrite_without_room_is_reported_and_group_serves(
     assert "StorageFull" in member.error
     assert (await group.execute(People.add())).result == 1
     assert not group._running.activity.counters.store_failures
+
+
+async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: Path) -> None:
+        monkeypatch.setattr(lmdb_engine, "rename_synced", rename_synced)
+        raise OSError("the rename failed")
+
+    monkeypatch.setattr(f"{Purger.__module__}._MIN_BACKOFF", 3)
+    monkeypatch.setattr(lmdb_engine, "rename_synced", fail)
+    group = await nodes.start("lmdb")
+    await group.execute(People.add())
+    await group.purge()
+    await until(lambda: [each.error for each in group._running.purger.record.outcomes] == [""])
+    assert group._running.activity.counters.store_failures == 1
+    assert (await group.execute(People.add())).result == 2
 
 
 async def test_copies_that_may_hold_commands_are_named_and_kept(nodes: Nodes) -> None:
