@@ -1,5 +1,6 @@
 """Where files of different states lie together, a store serves everything or leaves them unchanged."""
 
+import random
 import shutil
 import sqlite3
 from contextlib import closing
@@ -11,6 +12,8 @@ from mosaik.errors import CorruptEntry, StorageUnavailable, UnexpectedStore
 from mosaik.storage import open_existing, open_storage
 from mosaik.storage.backends.sqlite import engine as sqlite
 from mosaik.storage.backends.sqlite import preflight
+from mosaik.storage.store.erase import erase_pruned
+from mosaik.storage.store.format.segments import _head
 from tests.platforms import needs_posix
 from tests.storage.stores import require
 from tests.storage.support import PEER, entries, identity
@@ -70,12 +73,19 @@ def test_sqlite_refuses_earlier_wal_until_it_is_moved(
 def test_sqlite_keeps_a_copy_if_nothing_proves_the_wal_stale(node: Path) -> None:
     early = grow("sqlite", node, 2)
     complete = Path(shutil.copy(node / "sqlite.db", early)).read_bytes()
+    # An open that failed after the check, as on a full disk, must not cost another copy.
+    preflight.require_matching_wal(early / "sqlite.db", early / "sqlite.db.watermark", "")
     served("sqlite", early)
     assert [each.read_bytes() for each in early.glob("*.rescued/*")] == [complete]
 
 
+@pytest.mark.parametrize("is_large", [False, True])
 @pytest.mark.parametrize("has_tables", [False, True])
-def test_sqlite_refuses_wal_of_a_later_database(node: Path, has_tables: bool) -> None:
+def test_sqlite_refuses_wal_of_a_later_database(
+    node: Path, has_tables: bool, is_large: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_large:
+        monkeypatch.setattr(preflight, "_SCAN_BYTES", 0)
     first = grow("sqlite", node, 10)
     early = (node / "sqlite.db").read_bytes()
     if not has_tables:
@@ -84,6 +94,19 @@ def test_sqlite_refuses_wal_of_a_later_database(node: Path, has_tables: bool) ->
         early = (first / "empty").read_bytes()
     grow("sqlite", node, 30)
     late = grow("sqlite", node, 30)
+    (late / "sqlite.db").write_bytes(early)
+    assert_refused_unchanged("sqlite", late, WAL)
+
+
+def test_sqlite_refuses_later_wal_that_leaves_the_trees_intact(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An entry of this size has one overflow page, whose loss no scan of the trees notices."""
+    monkeypatch.setattr(preflight, "_SCAN_BYTES", 0)
+    grow("sqlite", node, 5, size=9000)
+    early = (node / "sqlite.db").read_bytes()
+    grow("sqlite", node, 1, size=9000)
+    late = grow("sqlite", node, 2, size=9000)
     (late / "sqlite.db").write_bytes(early)
     assert_refused_unchanged("sqlite", late, WAL)
 
@@ -152,3 +175,68 @@ def test_rocksdb_keeps_tables_that_an_earlier_manifest_lacks(node: Path, is_kill
     late = killed if is_killed else node
     shutil.copytree(early, late, dirs_exist_ok=True, ignore=shutil.ignore_patterns("mosaik.*"))
     assert_refused_unchanged("rocksdb", late, "does not continue" if is_killed else "acknowledged")
+
+
+def test_rocksdb_refuses_whole_earlier_copy_over_later_tables(node: Path) -> None:
+    require("rocksdb")
+    early = grow("rocksdb", node, 5)
+    grow("rocksdb", node, 5)
+    shutil.copytree(early, node, dirs_exist_ok=True)
+    assert_refused_unchanged("rocksdb", node, "of a later state")
+
+
+def test_rocksdb_keeps_later_table_that_a_power_loss_could_explain(node: Path) -> None:
+    require("rocksdb")
+    shutil.copytree(grow("rocksdb", node, 5), node, dirs_exist_ok=True)
+    tables = {each.read_bytes() for each in node.rglob("*.sst")}
+    served("rocksdb", node)
+    assert tables == {each.read_bytes() for each in node.rglob("set-aside-1/*.sst")}
+
+
+def test_rocksdb_keeps_no_copy_after_a_crash_in_a_flush(node: Path) -> None:
+    require("rocksdb")
+    with open_storage("rocksdb", peer=PEER, data_dir=node) as store:
+        store.log(identity()).append(entries(5))
+        early = shutil.copytree(node, node.with_name("early"))
+    shutil.copytree(early, node, dirs_exist_ok=True)
+    assert served("rocksdb", node) == 5
+    assert not [*node.rglob("set-aside*")]
+
+
+@pytest.mark.parametrize("deletes_log", [False, True])
+def test_sqlite_recovers_from_power_loss_in_the_checkpoint_of_a_rewrite(
+    node: Path, deletes_log: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before, sync = node.with_name("before"), sqlite.SqliteEngine.sync
+
+    def copy_and_sync(engine: sqlite.SqliteEngine) -> None:
+        shutil.copytree(node, before, dirs_exist_ok=True)
+        sync(engine)
+
+    with open_storage("sqlite", peer=PEER, data_dir=node) as store:
+        log, other = store.log(identity()), store.log(identity("other"))
+        for _ in range(60):
+            log.append(entries(1, log.last_id, size=500))
+        other.append(entries(90, size=500))
+    with open_storage("sqlite", peer=PEER, data_dir=node) as store, monkeypatch.context() as patch:
+        if deletes_log:
+            store.log(identity("other")).delete()
+        log = store.log(identity())
+        log.prune_prefix(20)
+        patch.setattr(sqlite.SqliteEngine, "sync", copy_and_sync)
+        erase_pruned(store.shared, log)
+    after, page = (node / "sqlite.db").read_bytes(), sqlite._PAGE_SIZE
+    for seed in range(6):
+        crashed = shutil.copytree(before, node.with_name(str(seed)))
+        offsets = range(0, len(after), page)
+        with (crashed / "sqlite.db").open("r+b") as file:
+            for offset in random.Random(seed).sample(offsets, seed % len(offsets)):
+                file.seek(offset)
+                file.write(after[offset : offset + page])
+        assert served("sqlite", crashed) == 40
+        assert not [*crashed.glob("*.rescued")]
+    # The worst mixture, which chance rarely gives: the trees are broken, and the log seems longer.
+    mixed = bytearray((before / "sqlite.db").read_bytes().replace(_head(60, 60), _head(60, 99)))
+    mixed[32:40] = after[32:40]  # The header's list of free pages.
+    (before / "sqlite.db").write_bytes(mixed)
+    assert served("sqlite", before) == 40
