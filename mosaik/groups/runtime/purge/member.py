@@ -36,6 +36,7 @@ from mosaik.groups.runtime.requests.owner import Requests
 from mosaik.groups.runtime.snapshots.manager import SnapshotManager
 from mosaik.groups.runtime.snapshots.resume import may_be_durable
 from mosaik.groups.runtime.snapshots.row_files import RowFiles
+from mosaik.groups.runtime.task_drain import TaskDrain
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.state_machine.protocol.state_machine import internals_of
 from mosaik.storage.store.erase import erase_pruned
@@ -71,6 +72,9 @@ class _Group(Protocol):
     mesh: Mesh
     opened: OpenedLog | None
     row_files: RowFiles | None
+
+    @property
+    def task_drain(self) -> TaskDrain: ...
 
     @property
     def leader_timeout(self) -> float: ...
@@ -192,8 +196,9 @@ class Purger:
         activity = self._port.activity
         try:
             remains = await self._replace_snapshots(replica, index)
-            await self._hand_over()
-            await self._rebuild_rows(index)
+            async with self._group.task_drain.before_transfer():
+                await self._hand_over()
+                await self._rebuild_rows(index)  # That ends the term of a sole voter too.
             remains += await self._rewrite_store()
             remains += await self._find_copies()
         except GroupTerminated:
