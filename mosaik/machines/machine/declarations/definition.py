@@ -266,6 +266,16 @@ class Definition:
             f"{error.__cause__}. If that command was removed, renamed or retired, update the caller"
         )
 
+    def encode_returned(self, result: object) -> bytes:
+        """Encode what a task has returned, or raise `CodecError` if that is no command."""
+        kind = type(result).__name__
+        if not issubclass(type(result), Command):
+            raise CodecError(
+                f"the task returned a value of type {kind}. Return None, or a command that stores "
+                "the result"
+            )
+        return self.encode_call(result, "return")[0]
+
     def encode_call(self, command: object, verb: str) -> tuple[bytes, Any]:
         """Encode a call that is to run later. Return that, and the call as it will be decoded.
 

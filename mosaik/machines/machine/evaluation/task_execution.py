@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from mosaik._util.spans import active_context
 from mosaik._util.threads import TASK_EXIT_WAIT, LastingExecutor
-from mosaik.errors import CodecError, Rejected
+from mosaik.errors import Rejected
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.processes.messages import Call, Raised, Returned
 from mosaik.machines.machine.processes.pool import ProcessPool
@@ -22,7 +22,7 @@ from mosaik.machines.machine.tasks.commands import FailRun, FinishRun
 from mosaik.machines.machine.tasks.retry import with_jitter
 from mosaik.machines.machine.tasks.run import LiveRun, with_group
 from mosaik.machines.machine.tasks.store import TaskState, TaskStore
-from mosaik.state_machine.protocol.calls import Command, describe_error
+from mosaik.state_machine.protocol.calls import describe_error
 from mosaik.state_machine.protocol.error_site import ErrorSite
 
 #: The tasks' own `concurrency` limits the threads.
@@ -188,12 +188,7 @@ class Execution:
     def _encode(self, result: object) -> bytes:
         if isinstance(result, Raised):
             raise result.rebuild()
-        if isinstance(result, Returned):  # The child may have imported newer code than this.
-            result = self._runner.definition.command_codec.decode(result.value)
-        kind = type(result).__name__
-        if not issubclass(type(result), Command):
-            raise CodecError(
-                f"the task {self.task.name} returned a value of type {kind}. Return None, or a command "
-                "that stores the result"
-            )
-        return self._runner.definition.encode_call(result, "return")[0]
+        if isinstance(result, Returned):
+            # The child may have imported newer code than this. Its command then waits for the rollout.
+            return bytes(result.value)
+        return self._runner.definition.encode_returned(result)

@@ -149,7 +149,7 @@ def _run(node: _Node, definition: Definition, call: Call) -> Returned | Raised:
     finally:
         group.detach()
     try:
-        return Returned(None if result is None else definition.encode_call(result, "return")[0])
+        return Returned(None if result is None else definition.encode_returned(result))
     except Exception as error:  # noqa: BLE001 - the encoder of a registered type may raise anything
         return Raised.of(error, is_in_result=True)
 

@@ -1,9 +1,11 @@
 """Tasks with ``process=True``."""
 
 import asyncio
+import importlib
 import os
 import sys
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
@@ -15,7 +17,7 @@ from opentelemetry import trace
 
 from mosaik import ConsensusConfig, Group, GroupKey, Network, Retry
 from mosaik._util.application import files_of_children
-from mosaik.errors import ConfigError
+from mosaik.errors import ConfigError, MosaikError
 from mosaik.testing import MachineHarness
 from tests.machines.machine.tasks import studio
 from tests.machines.machine.tasks.studio import Invoice, NightlyStudio, Studio
@@ -144,6 +146,45 @@ async def test_cancellation_kills_the_child_and_what_it_started(
     await until(lambda: not running(pids))
 
 
+RELEASE: Final = """
+from mosaik import Machine, TaskRun, command, task
+
+@task(process=True)
+def charge(run: TaskRun):
+    return Shop.paid(run.attempt{argument})
+
+class Shop(Machine, name="shop", tasks=[charge]):
+    receipts: list[int] = []
+
+    @command
+    def place(self) -> None:
+        charge.enqueue()
+
+    @command
+    def paid(self, attempt: int{parameter}) -> None:
+        self.receipts.append(attempt)
+"""
+
+
+@pytest.mark.slow
+def test_command_of_a_child_with_newer_code_waits_for_that_code(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
+    path = tmp_path / "redeployed_shop.py"
+    path.write_text(RELEASE.format(argument="", parameter=""))
+    module = importlib.import_module(path.stem)
+    harness = MachineHarness(module.Shop)
+    harness.execute(module.Shop.place())
+    path.write_text(RELEASE.format(argument=", 5", parameter=", fee: int = 0"))
+    with suppress(MosaikError):
+        harness.run_tasks()
+    harness.restart(importlib.reload(module).Shop)
+    harness.run_tasks()
+    del sys.modules[path.stem]
+    assert harness.machine.receipts == [1]
+
+
 PROGRAM: Final = """
 import sys, time
 from mosaik import ConsensusConfig, GroupKey
@@ -155,9 +196,16 @@ class Own(Studio):
 
 if __name__ == "__main__":
     with Network("studio") as network:
-        config = ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0, forward_timeout=60)
+        config = ConsensusConfig(
+            bootstrap_expect=1, bootstrap_delay=0, forward_timeout=60, query_timeout=60
+        )
         builder = network.groups().with_key(GroupKey.generate()).with_consensus_config(config)
         with builder.with_state_machine(Own()).join() as group:
+            group.execute(Own.note("online"))
+            assert group.pause_tasks("hang")
+            group.execute(Own.start_hanging(f"{sys.argv[1]}.never"))
+            assert group.cancel_tasks("hang") == 1
+            assert group.resume_tasks("hang")
             group.execute(Own.start_hanging(sys.argv[1]))
             time.sleep(300)
 """
