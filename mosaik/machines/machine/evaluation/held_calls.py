@@ -9,6 +9,7 @@ from mosaik.machines.machine.declarations.schedule import Timer, timers_and_sequ
 from mosaik.machines.machine.rows.store import Rows
 from mosaik.machines.machine.tasks.store import Phase, TaskStore
 from mosaik.primitives.machine_record import MachineRecord
+from mosaik.schema.calls.compare import command_names
 from mosaik.schema.calls.editor import Editor, Edits, Lacking
 from mosaik.schema.calls.members import narrowed_parts
 from mosaik.schema.calls.names import name_in
@@ -36,6 +37,7 @@ def require_held_calls_fit(
     ``old`` is the record in force. ``check`` is called for each call, and may raise to end the search.
     """
     _require_commands_of_timers(definition, rows, new.version)
+    _require_kept_commands(definition, rows, old, new.version, check)
     removals = _Removals(definition.command_calls.machine, old, new)
     for kind, name, call in _held_calls(rows) if removals.may_refuse else ():
         check()
@@ -61,6 +63,22 @@ def _require_commands_of_timers(definition: Definition, rows: Rows, version: int
             raise RowDoesNotFit(
                 f"version {version} retires the command {name}, but the timer {timer.key!r} would "
                 "run it. Let such timers fire, or cancel or replace them in migrate()"
+            )
+
+
+def _require_kept_commands(
+    definition: Definition, rows: Rows, old: MachineRecord, version: int, check: Callable[[], None]
+) -> None:
+    """Refuse the end of a command that a task has returned. One that ``old`` lacks awaits a rollout."""
+    methods = (each.method for each in definition.commands.values())
+    unaffected = {each.name for each in methods if not old.version < each.retired <= version}
+    ending = command_names(dict(old.schema)) - unaffected
+    for task, command in TaskStore(rows).kept_commands():
+        check()
+        if (name := name_in(command)) in ending:
+            raise RowDoesNotFit(
+                f"the command {name} was removed or retired, but the task {task.id!r} has returned it. "
+                "Keep it until `mosaik task retry` has applied it, or use `mosaik task cancel`"
             )
 
 

@@ -107,7 +107,8 @@ class FinishRun(TaskCommand, frozen=True, tag="@finish_task"):
         else:
             failures = task.failures + 1
             may_pass = isinstance(cause, TimeLimitExceeded) and failures < _COMMAND_ATTEMPTS
-            is_retried = task.has_returned and (may_pass or task.period)
+            goes_on = task.period and task.phase is Phase.RUNNING
+            is_retried = task.has_returned and (may_pass or goes_on)
             retry_ms = retry_delay_ms(failures, _COMMAND_BACKOFF_MS) if is_retried else None
             lifecycle.fail(store, task, error, site, retry_ms, now_ms)
 

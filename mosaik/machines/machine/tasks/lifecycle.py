@@ -224,6 +224,12 @@ def finish(
     """Remove a task. The next occurrence of a periodic one shows the `error`."""
     store.remove(task)
     _advance_queue(store, task.queue)
+    _add_next_occurrence(store, task, now_ms, error, site)
+
+
+def _add_next_occurrence(
+    store: TaskStore, task: TaskState, now_ms: int, error: str, site: ErrorSite | None
+) -> None:
     if task.period:
         # A calendar's instant that has passed during the run is made up for. So is one during a retry.
         makes_up = task.is_running and (task.cron or task.failures)
@@ -267,11 +273,17 @@ def _give_up(
     failures: int,
     lost_runs: int,
 ) -> None:
-    """Set a task aside, unless it has a successor: its next period, or a later task with its key."""
+    """Set a task aside, unless it keeps no command, and its next period or a later task replaces it."""
     if store.is_converted and not task.has_returned:
         error += _IN_DOUBT if task.is_in_doubt else ""
         failed = msgspec.structs.replace(task, error=error)
         store.final_failure = FinalFailure(failed, store.call_of(task))
+    if task.period and task.has_returned:
+        # The schedule goes on, and the command stays behind as an ordinary failed task.
+        _add_next_occurrence(store, task, now_ms, error, site)
+        task = store.update(task, every_ms=0, cron=None)
+        if store.size > MAX_SCHEDULED_BYTES // 2:  # The rest is for the tasks of commands.
+            store.pause(task.name, Pause.FULL)
     # Before the conversion, no pause can keep the next period from killing further leaders.
     goes_on = task.period and (store.is_converted or not lost_runs)
     if goes_on or (task.is_replaced and not task.has_returned):

@@ -271,6 +271,12 @@ class TaskStore:
         row: Any = self._collection(_COMMANDS).get(task.place)
         return b"" if row is None else bytes(row[1])
 
+    def kept_commands(self) -> Iterator[tuple[TaskState, bytes]]:
+        """Yield each task that `has_returned`, with its command."""
+        for places, _, commands in self._collection(_COMMANDS).scan():
+            for place, command in zip(places, commands, strict=True):
+                yield next(self.all(place)), bytes(command)
+
     def all(self, start: int = 0) -> Iterator[TaskState]:
         """Yield the tasks in the order of enqueueing, from a place on."""
         for _, _, states in self._collection(STATES).scan(start):

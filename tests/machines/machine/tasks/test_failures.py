@@ -6,20 +6,22 @@ from typing import Any, Final
 import msgspec
 import pytest
 
-from mosaik import Rejected, TaskRun, TimeLimitExceeded, command, task
-from mosaik.errors import AdditionNotInForce, CodecError
+from mosaik import Machine, Rejected, TaskRun, TimeLimitExceeded, command, task
+from mosaik.errors import AdditionNotInForce, CodecError, MosaikError
 from mosaik.machines.machine.evaluation.task_sequel import TaskEntry
 from mosaik.machines.machine.tasks import lifecycle
 from mosaik.machines.machine.tasks.commands import (
     AdoptTasks,
+    CancelTasks,
     FailRun,
     FinishRun,
     PauseTasks,
     RetryTasks,
+    StartTasks,
 )
 from mosaik.machines.machine.tasks.store import Pause, Phase, TaskStore
 from mosaik.testing import MachineHarness
-from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.machines.machine.tasks.support import SCRIPT, Office, tick
 from tests.machines.machine.tasks.test_lifecycle import Log
 from tests.planting import Change, edits, returns, skips
 
@@ -247,3 +249,71 @@ def test_harness_applies_on_failure_once_the_function_is_resumed(error: Exceptio
         bank.run_tasks()
     (text,) = bank.machine.finished
     assert ("may have happened" in text) == isinstance(error, TimeoutError)
+
+
+class TickingBank(Bank, tasks=[tick]):
+    pass
+
+
+def test_failed_command_of_a_periodic_task_is_kept_beyond_its_period() -> None:
+    bank = MachineHarness(TickingBank)
+    SCRIPT.bodies["tick"] = lambda _: Bank.settle(f"day {len(SCRIPT.runs)}")
+    for seconds in 10, 9:
+        bank.advance(seconds)
+        FAULTS.append(KeyError("bug"))
+        with pytest.raises(KeyError):
+            bank.run_tasks()
+    bank.advance(1)
+    assert (bank.run_tasks(), bank.retry_failed_tasks(), bank.run_tasks()) == (1, 1, 1)
+    assert bank.machine.finished == ["day 2", "day 1"]
+    assert [each.delay for each in bank.tasks()] == [10]
+
+
+def start_tick(log: Log, period_ms: int = 1000) -> FinishRun:
+    log.append(AdoptTasks(log.term, False, {"tick": period_ms}))
+    log.start(after=10)
+    log.append(StartTasks(log.term, {"tick": 1}))
+    (running,) = TaskStore(log.runner.rows).running()
+    return FinishRun(running.id, 1, msgspec.msgpack.encode(Bank.settle("paid")))
+
+
+def test_kept_commands_of_a_periodic_task_leave_room_for_other_tasks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(lifecycle, "MAX_SCHEDULED_BYTES", 500)
+    log = Log(TickingBank)
+    FAULTS.append(KeyError("bug"))
+    log.append(start_tick(log))
+    assert TaskStore(log.runner.rows).paused() == {"tick": Pause.FULL}
+
+
+def test_cancellation_frees_a_schedule_whose_command_waits_for_a_rollout() -> None:
+    log = Log(TickingBank)
+    outcome = start_tick(log, period_ms=10_000)
+    FAULTS.extend([AdditionNotInForce("it was rolled back")] * 2)
+    for each in outcome, CancelTasks([outcome.id]), outcome:
+        log.append(each)
+    assert [it.has_returned for it in TaskStore(log.runner.rows).periodic()] == [False]
+
+
+def test_command_that_a_task_keeps_cannot_be_removed() -> None:
+    @task
+    async def bill(run: TaskRun) -> Any:
+        return Before.billed()
+
+    class After(Machine, name="billing", tasks=[bill]):
+        @command
+        def begin(self) -> None:
+            bill.enqueue()
+
+    class Before(After):
+        @command
+        def billed(self) -> None:
+            raise KeyError("bug")
+
+    harness = MachineHarness(Before)
+    harness.execute(Before.begin())
+    with pytest.raises(KeyError):
+        harness.run_tasks()
+    with pytest.raises(MosaikError, match=r"billed.*mosaik task cancel"):
+        harness.restart(After)
