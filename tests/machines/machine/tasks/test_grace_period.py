@@ -7,11 +7,13 @@ from typing import Any, Final
 import pytest
 
 from mosaik import Rejected, TaskRun
+from mosaik.errors import AdditionNotInForce
 from mosaik.groups import spreading
 from mosaik.groups.runtime.task_drain import TaskDrain
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from tests.groups.upgrades.support import Node, Nodes
 from tests.machines.machine.tasks.support import SCRIPT, Office
+from tests.machines.machine.tasks.test_failures import FAULTS, Bank
 from tests.planting import Change, edits, returns
 from tests.waiting import until
 
@@ -19,12 +21,16 @@ Move = Callable[[list[Node]], Awaitable[object]]
 
 
 async def slow_body(run: TaskRun) -> Any:
+    """Outlast the beginning of the wait for it, however late that comes."""
+    worker = run.group._running.host.leader.task_runner
+    assert isinstance(worker, TaskWorker)
+    await until(lambda: run.attempt > 1 or worker._holds or worker._is_closing, 60)
     await asyncio.sleep(3)
     await run.group.execute(Office.add("next"))
     return Office.done("slow")
 
 
-async def start_slow_task(nodes: Nodes, task_grace_period: float = 8) -> list[Node]:
+async def start_slow_task(nodes: Nodes, task_grace_period: float = 60) -> list[Node]:
     await nodes.form(Office(), Office(), Office(), task_grace_period=task_grace_period)
     SCRIPT.bodies["slow"] = slow_body
     await nodes[0].group.execute(Office.add("slow"))
@@ -59,6 +65,10 @@ async def leave(nodes: list[Node]) -> None:
     await nodes[0].group.leave()
 
 
+async def purge(nodes: list[Node]) -> None:
+    await nodes[0].group.purge()
+
+
 async def spread(nodes: list[Node]) -> None:
     running, spreader = nodes[0].group._running, spreading.LeaderSpreader(list)
     with pytest.MonkeyPatch.context() as patch:
@@ -69,7 +79,15 @@ async def spread(nodes: list[Node]) -> None:
     assert not nodes[0].group.is_leader
 
 
-MOVES: Final = (stop_of_all, stop_of_followers_first, stop_of_leader, transfer, leave, spread)
+MOVES: Final = (
+    stop_of_all,
+    stop_of_followers_first,
+    stop_of_leader,
+    transfer,
+    leave,
+    purge,
+    spread,
+)
 BUGS: Final[dict[Move, Change]] = {
     stop_of_all: edits(TaskDrain.before_quorum_ends, "port.peer not in voters", "True"),
     transfer: edits(TaskWorker.wait_until_idle, "if can_serve", "if False"),
@@ -118,12 +136,27 @@ async def test_resigning_leader_and_spare_follower_do_not_wait(nodes: Nodes) -> 
 @pytest.mark.slow
 async def test_rejection_during_the_wait_is_final(nodes: Nodes) -> None:
     async def reject_later(_: TaskRun) -> None:
-        await asyncio.sleep(0.5)
+        await until(lambda: worker._is_closing)
         raise Rejected("no")
 
-    (node,) = await nodes.form(Office(), task_grace_period=8)
+    (node,) = await nodes.form(Office(), task_grace_period=60)
+    worker: Any = node.group._running.host.leader.task_runner
     SCRIPT.bodies["a"] = reject_later
     await node.group.execute(Office.add("a"))
     await until(lambda: SCRIPT.runs)
     group = await node.restart(Office())
     assert [(it.state, it.runs) for it in await group.tasks()] == [("failed", 1)]
+
+
+async def test_stop_hands_over_a_command_that_waits_for_the_rollout(nodes: Nodes) -> None:
+    (node,) = await nodes.form(Bank(), task_grace_period=1000)
+    SCRIPT.bodies["a"] = lambda _: Bank.settle("paid")
+    FAULTS[:] = [AdditionNotInForce("wait") for _ in range(1000)]
+    await node.group.execute(Bank.order("a"))
+    await until(lambda: len(FAULTS) < 1000)
+    async with asyncio.timeout(30):
+        await node.group.close()
+    FAULTS.clear()
+    await node.start(Bank()).when().online()
+    await until(lambda: node.machine.finished == ["paid"])
+    assert SCRIPT.labels == ["a"]

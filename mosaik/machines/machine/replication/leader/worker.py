@@ -37,6 +37,7 @@ from mosaik.machines.machine.replication.leader.tracing import start_traced
 from mosaik.machines.machine.tasks.commands import (
     AdoptTasks,
     FailRun,
+    FinishRun,
     HandOverRun,
     StartTasks,
     TaskCommand,
@@ -155,10 +156,18 @@ class TaskWorker:
         if self._alarm.is_ringing:
             return
         if self._is_closing or self._holds:
+            self._hand_over_kept_commands(store)
             if not self._runs:
                 self._is_idle.set()
         elif self._has_adopted or self._adopt(store, core):
             self._start_due(store, core)
+
+    def _hand_over_kept_commands(self, store: TaskStore) -> None:
+        """Wait for no run whose command is in the rows. That may need the end of this very restart."""
+        for id, run in self._runs.items():
+            task = store.find(id) if isinstance(run.outcome, FinishRun) else None
+            if task is not None and task.has_returned:
+                self._conclude(run, HandOverRun(id, task.runs))
 
     def _is_in_lull(self, core: Consensus) -> bool:
         """Return True if nothing has changed or become due. Tasks that wait thus cost a turn no search."""
@@ -375,6 +384,7 @@ class TaskWorker:
         can_serve = self._leadership is not None and not self._port.fenced.value
         if can_serve and (self._runs or self._alarm.is_ringing):
             self._is_idle.clear()
+            self._port.turns.request()
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
                     await self._is_idle.wait()
