@@ -130,9 +130,8 @@ class FileGuard:
             yield
         except StorageFull:
             raise
-        except (
-            BaseException
-        ):  # The engine may be closed, and its next open checks what it has left.
+        except BaseException:
+            # The engine may be closed, and its next open checks what it has left.
             self._is_rescue_over = True
             raise
         self.check()
