@@ -23,7 +23,7 @@ from mosaik.consensus import (
     View,
 )
 from mosaik.encoding.codec import Codec
-from mosaik.errors import ClusterLost, MosaikError, Offline, QueryOffline
+from mosaik.errors import ClusterLost, MosaikError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.groups import SnapshotPolicy
 from mosaik.groups.bonds.bond import BondTable
 from mosaik.groups.bonds.peering import Peering
@@ -272,6 +272,27 @@ async def test_turn_that_writes_applies_at_once_while_request_waits() -> None:
     await harness.run_routine_step(writes=True)
     assert harness.host.applier.applied == 1
     answer.cancel()
+
+
+async def test_routine_turn_skips_command_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = await replicating()
+    harness.requests._in_flight.timeout = 3600
+    pending = harness.requests.execute(Counter.Increment(1))
+    await harness.run_step(lambda effects, inputs: None)
+    monkeypatch.setattr(Requests, "before_step", before_step := Mock())
+    await harness.run_routine_step()
+    assert not before_step.called
+    pending.cancel()
+
+
+async def test_skipped_command_times_out_although_earlier_timer_replaced_its_own() -> None:
+    harness = await replicating()
+    pending = harness.requests.execute(Counter.Increment(1))
+    await harness.run_step(lambda effects, inputs: None)
+    harness.port.housekeeping_due = inf
+    harness.port.turns.request_by(0.0)
+    await until(pending.done)
+    assert isinstance(pending.exception(), OutcomeUnknown)
 
 
 async def test_input_that_can_wait_is_passed_with_next_step() -> None:

@@ -105,6 +105,11 @@ class InFlight:
         # The replies decide whether the held commands can be resent, or fail with an earlier batch.
         return not (self._sent and (self._queue.hold_reason or self._sent[-1].must_fail))
 
+    def only_waits_for(self, leadership: LeaderTerm | None) -> bool:
+        """Return True if the batches went to this leader, and no progress of theirs has yet to be timed."""
+        is_untimed = self.last_applied is not None or (self._accepted and self._progressed)
+        return leadership == self._recipient and not is_untimed
+
     def on_sent(self, batch: CommandBatch, leadership: LeaderTerm, now: float) -> None:
         self.count += batch.count
         self.size += batch.size

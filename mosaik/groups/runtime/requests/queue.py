@@ -226,7 +226,7 @@ class CommandQueue:
         self.hold_reason = reason
 
     def has_returned_before(self, batch: CommandBatch) -> bool:
-        return any(returned.token < batch.token for returned in self.returned)
+        return bool(self.returned) and any(each.token < batch.token for each in self.returned)
 
     def requeue(self) -> None:
         """Put the requests of the returned batches back at the front of the queue, in order."""
