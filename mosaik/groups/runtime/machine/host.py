@@ -103,7 +103,8 @@ class MachineHost:
         if not self._is_readable and self.applier.is_prepared:
             self._publish_readable()
         self.snapshots.on_applied()
-        self.leader.on_applied()
+        if (view := self._port.view) is not None and view.is_leader:
+            self.leader.on_applied()
         self.requests.retry_queued()
 
     def reset(self) -> None:
