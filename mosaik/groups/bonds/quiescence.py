@@ -40,7 +40,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from mosaik.consensus import Consensus, Envelope, Input, Resumed, View
+from mosaik.consensus import Consensus, Envelope, Resumed, View
 from mosaik.consensus.messages import AppendEntriesReply
 from mosaik.groups.bonds.bond import Bond, Bonds
 from mosaik.groups.bonds.peering import Peering
@@ -62,7 +62,7 @@ class Quiescence:
         request_step: Schedules a turn that steps the core.
 
     Attributes:
-        is_quiescent: The core's timers are stopped. Its next step must begin with `before_step`.
+        is_quiescent: The core's timers are stopped. Its next step must begin with `restart_timers`.
         is_waiting: The timers are stopped until this replica's turn to campaign.
         is_queued: It is quiescent although it has lost a peer. Requests must wait for the next step,
             or they could be forwarded to a silent leader.
@@ -181,15 +181,13 @@ class Quiescence:
             bond.watch_silence(config.election_timeout, on_silence)
 
     def is_late_reply(self, envelope: Envelope, view: View | None) -> bool:
-        """Return True for a reply to the last heartbeats of a leader that is quiescent by now.
+        """In a quiescent group, return True for a reply to this leader's last heartbeats.
 
         It is dropped. If a leader waited for these replies instead, an overloaded node, whose round
         trips exceed the heartbeat interval, could never shed the load of its heartbeats.
         """
-        if not self.is_quiescent or not self._is_leader:
-            return False
         reply = envelope.body
-        if view is None or not isinstance(reply, AppendEntriesReply):
+        if not self._is_leader or view is None or not isinstance(reply, AppendEntriesReply):
             return False
         position = Quiesce(envelope.cluster_id, reply.term, reply.match_index)
         return reply.success and reply.counted and position == _position(view)
@@ -208,11 +206,9 @@ class Quiescence:
                 self._to_wake = []  # The leader is awake already.
             self._request_step()
 
-    def before_step(self, inputs: list[Input]) -> list[Input]:
-        """Return the inputs of a step, led by `Resumed` if the core's timers were stopped."""
-        if self.is_quiescent:
-            return [self._resume(), *inputs]
-        return [Resumed(()), *inputs] if self.is_waiting else inputs
+    def restart_timers(self) -> Resumed:
+        """Return the first input for a step of a core that is quiescent, or waits to campaign."""
+        return self._resume() if self.is_quiescent else Resumed(())
 
     def _resume(self) -> Resumed:
         """Wake the replica and its peers. Return the first input of the core's next step."""

@@ -10,11 +10,16 @@ SLICE: Final = 0.002
 
 
 class Turns:
-    """The scheduler of one function. Any number of requests lead to one call."""
+    """The scheduler of one function. Any number of requests lead to one call, through ``guard``."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, turn: Callable[[], None]) -> None:
+    #: Runs one turn. The driver sets it.
+    on_turn: Callable[[], None]
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, guard: Callable[[Callable[[], None]], None]
+    ) -> None:
         self._loop = loop
-        self._turn = turn
+        self._guard = guard
         self._is_requested = False
         self._timer: asyncio.TimerHandle | None = None
         self.timer_at = inf
@@ -48,4 +53,4 @@ class Turns:
         # If the loop stalled past the timer, leave the turn to the timer, which fires after the
         # loop has read its sockets. Otherwise peers whose messages are waiting would appear silent.
         if self._loop.time() < self.timer_at:
-            self._turn()
+            self._guard(self.on_turn)

@@ -150,7 +150,7 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
     group = join(await world.node())
     await group.when().online()
     port, (ours, theirs) = group._running.port, socket.socketpair()
-    real_step = port.on_turn
+    real_step = port.turns.on_turn
 
     def step() -> None:
         happened.append("a turn")
@@ -160,7 +160,7 @@ async def test_driver_reads_sockets_before_timeouts_after_loop_stall() -> None:
         ours.recv(1)
         happened.append("a message")
 
-    port.on_turn = step  # records each turn
+    port.turns.on_turn = step  # records each turn
     loop.add_reader(ours, read)
     theirs.send(b"x")
     time.sleep(max(0.0, port.turns.timer_at - loop.time()) + 0.01)  # Stall the event loop.
