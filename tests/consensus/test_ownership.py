@@ -76,7 +76,7 @@ MUTATORS = {
         "cancel_write",
         "discard_corrupt_tail",
     ),
-    *("record", "forget_corrupt", "post", "hold_for_next_write", "begin_write", "complete_write"),
+    *("record", "forget_corrupt", "hold", "hold_for_next_write", "begin_write", "complete_write"),
     *("become_probe", "record_sent", "acknowledge"),
 }
 

@@ -367,7 +367,10 @@ class Core:
         if peer not in self.peers:
             return
         outgoing = Outgoing(peer, Envelope(self.cluster_id, self.me, target, body))
-        self.outbox.post(outgoing, self._context(), self.effects.send)
+        if self.outbox.is_holding:
+            self.outbox.hold(outgoing, self._context())
+        else:
+            self.effects.send.append(outgoing)
 
     def _context(self) -> SendContext:
         return SendContext(self.term, self.cluster_id, self.me.incarnation)

@@ -43,29 +43,23 @@ class Outbox:
     def __init__(self) -> None:
         self._next = 1
         self._in_flight: int | None = None
-        self._durable = 0
         self._required = 0
+        #: Whether messages must wait for a write.
+        self.is_holding = False
         self._held: deque[_HeldMessage] = deque(maxlen=_MAX_HELD)
 
     @property
     def is_writing(self) -> bool:
         return self._in_flight is not None
 
-    @property
-    def is_holding(self) -> bool:
-        """Whether messages must wait for a write."""
-        return self._required > self._durable
-
     def hold_for_next_write(self) -> None:
         """Hold all later messages until the next write is durable."""
         self._required = self._next
+        self.is_holding = True
 
-    def post(self, outgoing: Outgoing, context: SendContext, ready: list[Outgoing]) -> None:
-        """Add a message to ``ready``, or hold it."""
-        if self._required <= self._durable:
-            ready.append(outgoing)
-        else:
-            self._held.append(_HeldMessage(self._required, context, outgoing))
+    def hold(self, outgoing: Outgoing, context: SendContext) -> None:
+        """Keep a message that was created while the outbox `is_holding`."""
+        self._held.append(_HeldMessage(self._required, context, outgoing))
 
     def begin_write(self) -> int:
         """Record the start of a write, and return its sequence number."""
@@ -86,7 +80,7 @@ class Outbox:
         if sequence != self._in_flight:
             raise InternalError(f"write {sequence} completed, but {self._in_flight} is in flight")
         self._in_flight = None
-        self._durable = sequence
+        self.is_holding = self._required > sequence
         if not self._held:
             return
         waiting, self._held = self._held, deque(maxlen=_MAX_HELD)

@@ -8,7 +8,6 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from mosaik.consensus.effects import Outgoing
 from mosaik.consensus.inputs import Submit
 from mosaik.consensus.messages import (
     AppendEntriesReply,
@@ -17,7 +16,7 @@ from mosaik.consensus.messages import (
 from mosaik.consensus.raft import election, follower, leader
 from mosaik.consensus.state.core import Core
 from mosaik.consensus.state.log import Tail
-from mosaik.consensus.state.outbox import Outbox, SendContext
+from mosaik.consensus.state.outbox import Outbox
 from mosaik.consensus.state.quorum import VoteResult, committed_index
 from mosaik.primitives.hard_state import HardState, LogId
 from mosaik.primitives.membership import Replica
@@ -59,12 +58,10 @@ def a_vote_is_not_persisted(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(Property.DURABLE_VOTE, Property.DURABLE_TERM, Property.DURABLE_ACCEPT)
 def a_vote_is_sent_before_it_is_synced(patch: pytest.MonkeyPatch) -> None:
-    def post(
-        outbox: Outbox, outgoing: Outgoing, context: SendContext, ready: list[Outgoing]
-    ) -> None:
-        ready.append(outgoing)
+    def hold_nothing(outbox: Outbox) -> None:
+        pass
 
-    patch.setattr(Outbox, "post", post)
+    patch.setattr(Outbox, "hold_for_next_write", hold_nothing)
 
 
 @mutant(Property.ONE_VOTE, Property.STORE_CONTRACT, scenario=SPLIT)

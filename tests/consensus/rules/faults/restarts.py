@@ -328,8 +328,8 @@ def held_messages_are_bounded() -> None:
     box.hold_for_next_write()
     for number in range(10_000):
         answer = AppendEntriesReply(1, True, 0, number)
-        box.post(Outgoing(b"", Envelope(b"", me, Target(b"", 0), answer)), context, released)
-    assert not released
+        box.hold(Outgoing(b"", Envelope(b"", me, Target(b"", 0), answer)), context)
+    assert box.is_holding
     box.complete_write(box.begin_write(), context, released)
     bodies = [one.envelope.body for one in released]
     rounds = [body.round for body in bodies if isinstance(body, AppendEntriesReply)]
