@@ -49,9 +49,11 @@ def on_append_entries(core: Core, sender: Replica, message: AppendEntries) -> Ap
     """Handle entries or a heartbeat. Rejections are sent here; acknowledgements are left to the caller."""
     if reject_stale_leader(core, sender, message.term):
         return AppendResult()
+    runs: list[Run] = []
     try:
-        runs = decode_runs(message.entries, first=message.prev_log.index + 1)
-        _validate_entries(core, message, runs)
+        if message.entries:
+            runs = decode_runs(message.entries, first=message.prev_log.index + 1)
+            _validate_entries(core, message, runs)
     except CodecError as error:
         core.report(EventKind.BUG, f"{sender} sent invalid entries: {error}")
         return AppendResult()
@@ -108,8 +110,6 @@ def on_snapshot(core: Core, index: int) -> None:
 
 def _validate_entries(core: Core, message: AppendEntries, runs: list[Run]) -> None:
     """Reject entries that no correct leader creates. Once stored, they would make the log unusable."""
-    if not runs:
-        return
     index, start, prev_log = runs[0].first, runs[0], message.prev_log
     if start.term < prev_log.term or runs[-1].term > message.term:
         raise Corruption(index, f"its term is not between {prev_log.term} and {message.term}")

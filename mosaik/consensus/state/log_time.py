@@ -85,6 +85,8 @@ class LogClock:
 
     def peek(self, now: float, wall_ms: int, last_entry_ms: int) -> int:
         """Return exactly what `read` would return after this tick."""
+        if now == self._now and wall_ms == self._wall_ms:
+            return self.read(last_entry_ms)
         clock = copy(self)
         clock.tick(now, wall_ms)
         return clock.read(last_entry_ms)
