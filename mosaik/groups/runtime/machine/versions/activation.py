@@ -290,7 +290,7 @@ class Activation:
         seen, self._seen_record = self._seen_record, applier.machine_record
         if view is None:
             return
-        if seen is not applier.machine_record or first <= view.catch_up_index <= applier.applied:
+        if seen is not self._seen_record or first <= view.catch_up_index <= applier.applied:
             self.require_compatible(view)
             self.poll()
 
