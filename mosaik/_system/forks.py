@@ -89,17 +89,14 @@ class ForkSafeLock:
         notice_fork()
         self._lock.acquire()
 
-    def release(self) -> None:
+    def release(self, *_: object) -> None:
         try:  # noqa: SIM105 - every operation of a store passes here
             self._lock.release()
         except RuntimeError:  # This thread forked while it held the lock.
             pass
 
-    def __enter__(self) -> None:
-        self.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    __enter__ = acquire
+    __exit__ = release
 
 
 _locks: Final[WeakSet[ForkSafeLock]] = WeakSet()
