@@ -182,7 +182,7 @@ class DictView(_MappingView):
     def _find(self, key: Any) -> Any:
         elements = self._elements
         elements.access.check()
-        if type(key) is str and key.isascii():
+        if (type(key) is str and key.isascii()) or (type(key) is int and key.bit_length() < 64):
             return elements.rows.find(key)
         place = elements.rows.find(identity := _identity(key))
         if place is not None and type(identity) is bytes and MEMBER in identity:
