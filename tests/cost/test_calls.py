@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 #: The output of ``python -m tests.cost.counting``.
-RECORDED: Final = {"write": 1382, "strong read": 266, "record update": 1334}
+RECORDED: Final = {"write": 1149, "strong read": 233, "record update": 1108}
 TOLERANCE: Final = 0.05
 
 
