@@ -31,7 +31,7 @@ from mosaik.errors import (
 )
 from mosaik.groups import Consistency, Group
 from mosaik.machines.machine.base import runner_of
-from mosaik.machines.machine.tasks.commands import RetryTasks
+from mosaik.machines.machine.tasks.commands import PauseTasks, RetryTasks
 from mosaik.machines.machine.tasks.store import TaskStore
 from mosaik.primitives.access import Access
 from mosaik.primitives.position import Applied
@@ -365,11 +365,13 @@ class OfficeWorkload:
         return bool(self._unanswered() or self._model.timers or self._model.tasks.pending)
 
     async def _retry_failed_tasks(self, group: _Member) -> None:
-        """Do what ``mosaik task retry --failed`` does."""
+        """Do what ``mosaik task retry --failed`` does, and resume a function that crashes have paused."""
         runner = runner_of(group._running.host.machine)
         assert runner is not None
         if failed := [each.id for each in TaskStore(runner.rows).failed()]:
             await group._requests.execute(RetryTasks(failed))
+        for function in TaskStore(runner.rows).paused():
+            await group._requests.execute(PauseTasks(function, is_paused=False))
 
     def _unanswered(self) -> list[str]:
         return [name for task, name in self._calls.items() if not task.get_loop().is_closed()]
