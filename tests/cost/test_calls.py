@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 #: The output of ``python -m tests.cost.counting``.
-RECORDED: Final = {"write": 1149, "strong read": 233, "record update": 1108}
+RECORDED: Final = {"write": 626, "strong read": 234, "record update": 585}
 TOLERANCE: Final = 0.05
 
 

@@ -17,7 +17,8 @@ from tests.groups.runtime.snapshots.harness import running
 @pytest.mark.parametrize(("seconds", "steps"), [(0.02, 2), (0.4, 1)])
 def test_only_a_long_slice_is_followed_by_a_pause(seconds: float, steps: int) -> None:
     port = Mock(core=Mock(is_holding_messages=False))
-    evaluator = Mock(deadline=-inf)
+    evaluator = Mock(deadline=-inf, queued_commands=1)
+    evaluator.step.return_value.is_forwarded = False
     with (
         patch("asyncio.get_running_loop", return_value=Mock(time=lambda: seconds)),
         patch(f"{MachineLeader.__module__}.Evaluator", return_value=evaluator),

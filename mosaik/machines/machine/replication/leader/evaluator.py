@@ -126,6 +126,7 @@ class Evaluator:
         self._office: tuple[bytes, int] | None = None
         self._queue: deque[_Batch] = deque()
         self._queued_bytes = 0
+        self.queued_commands = 0
         self._tip: Tip | None = None
         self._upgrade: _Upgrade | None = None
         self._migration: Migration | None = None
@@ -175,6 +176,7 @@ class Evaluator:
     ) -> None:
         """Queue valid commands. This node must be the leader. ``reply`` is never called at once."""
         self._queue.append(_Batch(payloads, reply, is_forwarded))
+        self.queued_commands += len(payloads)
         self._queued_bytes += sum(map(len, payloads))
 
     def upgrade(
@@ -246,7 +248,7 @@ class Evaluator:
 
     def _refuse_queue(self, reason: str) -> None:
         queue, self._queue = self._queue, deque()
-        self._queued_bytes = 0
+        self._queued_bytes = self.queued_commands = 0
         self._refuse_at = inf
         for batch in queue:
             batch.reply(Refused(0, None, reason))
@@ -266,6 +268,7 @@ class Evaluator:
             entries = self._tip.evaluate(offered, position, election_timeout)
         except UnreadablePage:
             return None
+        self.queued_commands -= len(entries)
         self._queued_bytes -= sum(map(len, offered[: len(entries)]))
         return self._dequeue(entries, position)
 

@@ -18,6 +18,7 @@ from mosaik.machines.machine.declarations.schedule import FireTimer
 from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.replication.leader.alarm import Alarm
 from mosaik.machines.machine.replication.leader.evaluator import Evaluator, Proposal
+from mosaik.machines.machine.replication.leader.gathering import Gathering
 from mosaik.machines.machine.replication.leader.readiness import Readiness
 from mosaik.machines.machine.replication.leader.worker import TaskWorker
 from mosaik.machines.machine.sweeps.store import find_sweep
@@ -61,6 +62,7 @@ class MachineLeader:
             machine, runner, applier, self._spawn, self._on_failed, port.traces
         )
         self._readiness = Readiness(port, runner, applier)
+        self._gathering = Gathering()
         self._resigned_term = 0
         self._owes_pause = False
         self._paused_until = -inf
@@ -102,12 +104,19 @@ class MachineLeader:
     def evaluate(self, core: Consensus, now: float, wall_ms: int) -> Submit | None:
         if not self.evaluator.has_work or self._owes_pause or now < self._paused_until:
             return None
+        if self._gathering.must_wait(self.evaluator.queued_commands, now):
+            return None
         if self._applier.is_rebuilding:
             self._resign_for_ready_member(core.view.term)
         position = core.next_position(now, wall_ms)
         proposal = self.evaluator.step(position, now, self._port.settings)
         if proposal is None:
             return None
+        if proposal.is_forwarded:
+            view = core.view
+            uncommitted = view.last_index - view.commit_index + len(proposal.payloads)
+            expected = min(uncommitted, len(view.configuration.voters))
+            self._gathering.expect(expected, self._port.publisher.commit_timer.latest, now)
         self._owes_pause = self._loop.time() > now + _LONG_SLICE
         token = self._port.expect(partial(_send_replies, proposal))
         return Submit(token, proposal.payloads, proposal.kind, proposal.is_forwarded, position)
@@ -128,7 +137,7 @@ class MachineLeader:
             self._paused_until = self._loop.time() + _PAUSE
             self._owes_pause = port.core.is_holding_messages
         if self.evaluator.has_work:
-            deadline = max(self.evaluator.deadline, self._paused_until)
+            deadline = max(self.evaluator.deadline, self._paused_until, self._gathering.until)
             if deadline <= self._loop.time():
                 port.turns.request()
             else:

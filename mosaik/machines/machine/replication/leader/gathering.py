@@ -1,0 +1,59 @@
+"""When the leader waits for the commands of other members. This affects speed only.
+
+A round of replication costs every member nearly the same for one command as for several. If each member has
+one caller, their commands overlap but arrive apart, and each would get its own round. So the leader notes how
+many commands were uncommitted at once, and briefly waits for as many before it runs the next ones. The
+callers then get their results together, and return together.
+
+A lone caller overlaps with nobody, and never waits. Nor does a queue with one command for each voter.
+A wait that expires shows that the callers are distant, busy or independent of their results. The leader
+then stops waiting, for twice as long each time.
+"""
+
+from math import inf
+from typing import Final
+
+#: The longest wait: in seconds, and in durations of a commit, which a distant member exceeds.
+MAX_WAIT: Final = 0.005
+_MAX_WAIT_COMMITS: Final = 3
+#: The seconds after a proposal for which its callers are expected back.
+EXPECTED_FOR: Final = 0.05
+#: The bounds of the seconds without waiting that follow an expired wait.
+MIN_REST: Final = 0.02
+MAX_REST: Final = 2.0
+#: Each wait that succeeds shortens the next rest by this factor. So nine in ten must succeed.
+_RECOVERY: Final = 0.925
+
+
+class Gathering:
+    """Decides whether the queued commands wait for more. Times are those of the event loop."""
+
+    def __init__(self) -> None:
+        #: When the current wait ends, or minus infinity.
+        self.until = -inf
+        self._wait = 0.0
+        self._expected = 0
+        self._expected_until = -inf
+        self._rest = MIN_REST
+        self._resting_until = -inf
+
+    def expect(self, commands: int, commit_seconds: float, now: float) -> None:
+        """Note how many commands overlap, now that a forwarded one is proposed."""
+        if now >= self._resting_until:
+            self._expected = commands
+            self._wait = min(_MAX_WAIT_COMMITS * commit_seconds, MAX_WAIT)
+            self._expected_until = now + EXPECTED_FOR
+
+    def must_wait(self, queued: int, now: float) -> bool:
+        is_short = 0 < queued < self._expected
+        if self.until == -inf:
+            if is_short and now < self._expected_until:
+                self.until = now + self._wait
+        elif not is_short:
+            self.until = -inf
+            self._rest = max(self._rest * _RECOVERY, MIN_REST)
+        elif now >= self.until:
+            self.until = self._expected_until = -inf
+            self._resting_until = now + self._rest
+            self._rest = min(2 * self._rest, MAX_REST)
+        return now < self.until

@@ -1,0 +1,50 @@
+"""When the leader waits for the commands of other members."""
+
+from math import inf
+
+import pytest
+
+from mosaik.machines.machine.replication.leader.gathering import EXPECTED_FOR, MAX_WAIT, Gathering
+
+
+def expecting(commands: int, commit_seconds: float = inf) -> Gathering:
+    gathering = Gathering()
+    gathering.expect(commands, commit_seconds, 0.0)
+    return gathering
+
+
+def test_lone_caller_never_waits() -> None:
+    assert not expecting(1).must_wait(1, 0.0)
+
+
+def test_upgrade_without_commands_does_not_wait() -> None:
+    assert not expecting(3).must_wait(0, 0.0)
+
+
+def test_command_after_a_pause_does_not_wait() -> None:
+    assert not expecting(3).must_wait(1, EXPECTED_FOR)
+
+
+def test_wait_ends_when_expected_commands_are_queued() -> None:
+    gathering = expecting(3)
+    assert [gathering.must_wait(queued, 0.0) for queued in (1, 2, 3)] == [True, True, False]
+    assert gathering.until == -inf
+
+
+@pytest.mark.parametrize(("commit_seconds", "limit"), [(0.0005, 0.0015), (1.0, MAX_WAIT)])
+def test_wait_is_limited_from_its_first_command(commit_seconds: float, limit: float) -> None:
+    gathering = expecting(3, commit_seconds)
+    assert gathering.must_wait(1, 0.0)
+    assert gathering.must_wait(2, 0.9 * limit)
+    assert not gathering.must_wait(2, limit)
+
+
+def test_callers_that_never_return_in_time_cost_under_one_percent() -> None:
+    gathering = Gathering()
+    waited_ms = 0
+    for now_ms in range(20_000):
+        if gathering.must_wait(1, now_ms / 1000):
+            waited_ms += 1
+        else:
+            gathering.expect(2, inf, now_ms / 1000)
+    assert 0 < waited_ms < 200
