@@ -17,6 +17,10 @@ A voter that said goodbye is replaced as soon as a learner has caught up. This t
 removes the voter, then promotes the learner. In this order the quorum never depends on the new member. A
 goodbye only shortens a wait. The removal passes the same checks as any other, so a stale goodbye is safe.
 
+A learner that is gone is removed too, because every new version waits for all members. If it returns, it
+joins again. That change commits before a promotion can start, so a majority of the voters knows every
+learner that may have been promoted. `faults.volatile` and ``mosaik recover`` rely on this.
+
 The settings are part of the configuration. Like the members, they take effect when their entry is appended,
 return to the previous values if it is truncated, and are kept by snapshots. No safety property depends on a
 timeout, so members may disagree about them for a while. For the read lease, see `raft.lease`.
@@ -300,15 +304,19 @@ def _is_superseded(core: Core, replica: Replica) -> bool:
 
 
 def _dead_members(core: Core) -> Iterator[Replica]:
-    """Yield the volatile learners and replaceable voters that were silent for ``dead_voter_timeout``."""
+    """Yield the absent learners and replaceable voters that were silent for ``dead_voter_timeout``."""
     since = core.now - core.parameters.dead_voter_timeout
     for member in core.configuration.members:
         progress = core.leader.progress.get(member.replica)
         if progress is None or progress.last_heard >= since:
             continue
-        removable = member.volatile if member.role is Role.LEARNER else _can_spare_voter(core)
-        if removable:
+        if _is_gone(core, member) if member.role is Role.LEARNER else _can_spare_voter(core):
             yield member.replica
+
+
+def _is_gone(core: Core, learner: Member) -> bool:
+    """Return True unless a silent learner is connected and may be waiting for its store."""
+    return learner.volatile or not core.is_bonded(learner.replica)
 
 
 def _can_spare_voter(core: Core) -> bool:

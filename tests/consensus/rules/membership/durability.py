@@ -127,7 +127,7 @@ def empty_volatile_cluster_merges_into_durable_one() -> None:
 
 @rule(
     "a volatile learner that stays silent is removed",
-    bug("it stays a member", edits(reconfigure._dead_members, "member.volatile if", "False if")),
+    bug("it stays a member", returns(reconfigure._is_gone, False)),
 )
 def dead_volatile_learners_are_removed() -> None:
     transcript = group(1, 2, 3)
