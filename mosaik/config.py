@@ -59,6 +59,7 @@ class NetworkSection(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str | None = None
     node_name: str | None = None
+    zone: str | None = None
     data_dir: str | None = None
     listen: str | None = None
     advertise: tuple[str, ...] = ()

@@ -18,7 +18,7 @@ import msgspec
 from mosaik._util.gil import BackgroundPauses
 from mosaik._util.loops import run_in_thread, run_to_completion
 from mosaik._util.predecessor import PredecessorWait
-from mosaik._util.validation import check_node_name, seconds
+from mosaik._util.validation import check_name, check_node_name, seconds
 from mosaik.config import DEFAULT_GROUP, Config, GroupSection
 from mosaik.discovery import Discovery, DiscoveryConfig
 from mosaik.discovery.discovery import DiscoveryService
@@ -67,6 +67,8 @@ class Network:
     Args:
         name: The name or id of the network. Connections from other networks are refused.
         node_name: This node's name in the status, logs and dashboard. Defaults to the host name.
+        zone: The name of what may fail together with this node, such as an availability zone or a rack.
+            Groups spread their votes so that they survive the loss of one zone.
         data_dir: The directory for the node's key, lock and stores. Without it and without
             `identity`, the node has a new peer id on every start.
         identity: A key that is not kept in `data_dir`: the path of a key file, a `SecretKey`, or an
@@ -102,6 +104,7 @@ class Network:
         name: str | Digest | None = None,
         *,
         node_name: str | None = None,
+        zone: str | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         identity: Identity | SecretKey | str | os.PathLike[str] | None = None,
         bootstrap: Iterable[str] | None = None,
@@ -129,6 +132,8 @@ class Network:
         self.name = str(name)
         self.network_id = name if isinstance(name, Digest) else Digest(name)
         self._node_name = check_node_name(settings.node_name if node_name is None else node_name)
+        zone = settings.zone if zone is None else zone
+        self._zone = None if zone is None else check_name("zone", zone)
         directory = data_dir if data_dir is not None else settings.data_dir
         self._directory = None if directory is None else Path(directory).absolute()
         self._identity_argument = identity
@@ -193,6 +198,11 @@ class Network:
     def durable(self) -> bool:
         """True if the node keeps its peer id across restarts."""
         return self._started().identity.durable
+
+    @property
+    def zone(self) -> str | None:
+        """The node's zone, or None if it names none."""
+        return self._zone
 
     @property
     def data_dir(self) -> Path | None:
@@ -587,6 +597,7 @@ class _GroupsNode:
         self.network_id: Final = network.network_id
         self.durable: Final = running.identity.durable
         self.data_dir: Final = network.data_dir
+        self.zone: Final = network.zone or ""
         self.restore_files: Final = running.identity.restore_files
         self.predecessor: Final = running.predecessor
         self.storage_url: Final = network.storage_url

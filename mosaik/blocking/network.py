@@ -73,6 +73,7 @@ class Network(Closing[aio.Network]):
     peer = Attribute[PeerId]()
     durable = Attribute[bool]()
     data_dir = Attribute[Path | None]()
+    zone = Attribute[str | None]()
     storage_url = Attribute[str | None]()
     addresses = Attribute[tuple[str, ...]]()
     monitor = reads(aio.Network.monitor)

@@ -154,11 +154,13 @@ def format_members(report: GroupReport) -> list[str]:
             member.machine_version or "-",
             "-" if member.lag is None else f"{member.lag:,}",
             printable(member.name or "-"),
+            printable(member.zone or "-"),
         )
         for member in report.members
     ]
-    header = ("MEMBER", "ROLE", "STATE", "ADDRESS", "VERSION", "CODE", "LAG", "NAME")
-    return format_table([header, *rows])
+    header = ("MEMBER", "ROLE", "STATE", "ADDRESS", "VERSION", "CODE", "LAG", "NAME", "ZONE")
+    has_zones = any(member.zone for member in report.members)
+    return format_table([row if has_zones else row[:-1] for row in (header, *rows)])
 
 
 def format_pending(report: GroupReport) -> list[str]:

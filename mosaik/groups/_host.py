@@ -29,6 +29,11 @@ class HostNode(Protocol):
         ...
 
     @property
+    def zone(self) -> str:
+        """The node's zone, or an empty string."""
+        ...
+
+    @property
     def data_dir(self) -> Path | None: ...
 
     @property

@@ -827,7 +827,7 @@ class Group(Generic[C, Q, R]):
 
         Pending commands and queries first get up to ``forward_timeout`` to finish. To stop the node
         temporarily, use `close` instead. A node that has not finished joining may remain listed as
-        a learner, until a member calls `remove`.
+        a learner for ``dead_voter_timeout``.
 
         Args:
             end_cluster: Leave even if this node is the only voter. That ends the cluster and

@@ -109,7 +109,7 @@ _LEASE_UNIT: Final = 1_000_000
 class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The settings that all members must agree on and that are not part of the group id.
 
-    The leader promotes no learner beyond `max_voters`. With `reset_on_state_loss`, a volatile group whose
+    The leader exceeds `max_voters` only to move a vote. With `reset_on_state_loss`, a volatile group whose
     majority lost its log bootstraps again instead of blocking. `timeouts` is None until first reconfigured.
     `key_limits` is None for the defaults.
 

@@ -5,7 +5,8 @@ Theory of operation
 A transcript is a sequence of blocks. Each block has commands, a line of dashes, and their output. No message
 is delivered, no write completes and no time passes unless a command says so:
 
-``node 1 2 3 expect=3``     Start nodes. Other options: ``observer``, ``volatile``, ``reluctant``, and the
+``node 1 2 3 expect=3``     Start nodes. Other options: ``observer``, ``volatile``, ``reluctant``, ``@ZONE``,
+                            and the
                             limits ``message=1``, ``write=1`` (bytes), ``tail=2`` and ``window=1``.
 ``bond all``, ``bond 1 2``  Make bonds. ``unbond 1 2`` and ``unbond 1 2 died`` end one.
 ``tick 3.1``                Advance time and step the nodes whose deadlines pass. Nothing is delivered.
@@ -217,6 +218,7 @@ class Transcript(Simulation):
             observer="observer" in words,
             volatile="volatile" in words,
             reluctance=3 if "reluctant" in words else 1,
+            zone=next((word[1:] for word in words if word.startswith("@")), ""),
         )
         for number in numbers:
             peer = bytes([number]) * 32

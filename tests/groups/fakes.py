@@ -101,6 +101,7 @@ class FakeNode:
         self.storage_url: str | None = None
         self.encryption_keys: Keys = ()
         self.predecessor = PredecessorWait()
+        self.zone = ""
         self.consensus: dict[str, Any] = {}
         self.snapshots: dict[str, Any] = {}
         self.transport: MemoryTransport = world.hub.bind(self.secret, world.network)

@@ -178,7 +178,14 @@ def _is_configuration_uncertain(core: Core, check: LossCheck) -> bool:
     replica has was not committed by the remaining voters. Observers are never promoted. Replicas that are not
     in the known configuration at all are considered only while they are bonded.
     """
-    learners = (m for m in core.configuration.members if m.role is Role.LEARNER and not m.observer)
+    members = core.configuration.members
+    if core.config_index > core.commit_index:
+        # Another leader may have promoted a durable learner whose removal is uncommitted.
+        previous = core.summary.previous_configuration.members
+        members += tuple(
+            m for m in previous if not (m.volatile or core.configuration.find(m.replica))
+        )
+    learners = (m for m in members if m.role is Role.LEARNER and not m.observer)
     learner_absent = any(
         not _has_lost_state(core, learner) and not core.is_bonded(learner.replica)
         for learner in learners

@@ -5,5 +5,6 @@
 * `reconfigure`: the leader makes single-server changes (thesis §4), and changes the settings.
 * `merge`: two clusters of the same group meet.
 * `durability`: which replicas may vote in a durable or a volatile group.
+* `zones`: which members should vote, so that the loss of one zone leaves a quorum.
 * `incarnation`: a replica erases its state and starts again.
 """

@@ -17,6 +17,9 @@ A voter that said goodbye is replaced as soon as a learner has caught up. This t
 removes the voter, then promotes the learner. In this order the quorum never depends on the new member. A
 goodbye only shortens a wait. The removal passes the same checks as any other, so a stale goodbye is safe.
 
+`zones` chooses among the learners, and says when a vote should move to another zone. A move has the lowest
+priority, and waits until all voters respond. The voter that it removes is told to rejoin as a learner.
+
 A learner that is gone is removed too, because every new version waits for all members. If it returns, it
 joins again. That change commits before a promotion can start, so a majority of the voters knows every
 learner that may have been promoted. `faults.volatile` and ``mosaik recover`` rely on this.
@@ -42,8 +45,9 @@ from msgspec.structs import replace
 
 from mosaik.consensus.effects import LAST_VOTER, Done, Refused
 from mosaik.consensus.inputs import ChangeSettings
-from mosaik.consensus.membership import durability
+from mosaik.consensus.membership import durability, zones
 from mosaik.consensus.messages import (
+    NOT_A_MEMBER,
     JoinReply,
     JoinRequest,
     LeaveReply,
@@ -68,6 +72,9 @@ from mosaik.primitives.membership import (
 CAUGHT_UP_HEARTBEATS: Final = 10
 #: The same for the successor of a voter that said goodbye. The cluster is one voter short until then.
 SUCCESSOR_HEARTBEATS: Final = 2
+#: The number of consecutive heartbeats at which a move between zones must be due before it starts. It exceeds
+#: `CAUGHT_UP_HEARTBEATS`, so that no vote is given up while a learner that has just joined proves itself.
+MOVE_HEARTBEATS: Final = 20
 
 
 def can_change(core: Core) -> bool:
@@ -115,7 +122,7 @@ def has_pending_change(core: Core) -> bool:
 def needs_heartbeat(core: Core) -> bool:
     """Return True if `on_heartbeat` has a member to promote or remove. It changes one per heartbeat."""
     voters = core.configuration.voters
-    if next_voter(core) is not None or any(_dead_members(core)):
+    if next_voter(core) is not None or any(_dead_members(core)) or _next_move(core) is not None:
         return True
     return any(voter in core.departures.departed for voter in voters) and (
         _has_surplus_voter(len(voters)) or _best_learner(core, as_successor=True) is not None
@@ -125,6 +132,7 @@ def needs_heartbeat(core: Core) -> bool:
 def on_elected(core: Core) -> None:
     """Reset the state of an earlier leadership. Pending removals are kept, because callers wait for them."""
     core.reconfigure.joiners = {}
+    core.reconfigure.move = None
     core.reconfigure.heartbeat_index = core.log.last_index + 1
 
 
@@ -142,6 +150,7 @@ def on_heartbeat(core: Core) -> None:
         )
         if not removed and (learner := next_voter(core)) is not None:
             promote(core, learner)
+    _move_vote(core)
     core.reconfigure.heartbeat_index = core.log.last_index
 
 
@@ -154,6 +163,8 @@ def on_commit(core: Core) -> None:
                 del core.reconfigure.removals[replica]
                 for waiter in removal.waiters:
                     _confirm_removal(core, replica, waiter)
+                if not removal.waiters and core.is_reachable(replica):
+                    core.send(replica, JoinReply(0, core.me, NOT_A_MEMBER))
     next_change(core)
 
 
@@ -231,8 +242,8 @@ def _is_staying(core: Core, replica: Replica) -> bool:
     )
 
 
-def _best_learner(core: Core, *, as_successor: bool = False) -> Member | None:
-    ready = [
+def _ready_learners(core: Core, *, as_successor: bool = False) -> list[Member]:
+    return [
         member
         for member in core.configuration.members
         if member.role is Role.LEARNER
@@ -240,7 +251,10 @@ def _best_learner(core: Core, *, as_successor: bool = False) -> Member | None:
         and is_caught_up(core, member, as_successor=as_successor)
         and can_promote(core, member)
     ]
-    return min(ready, key=lambda member: (member.reluctance > 1, member.joined), default=None)
+
+
+def _best_learner(core: Core, *, as_successor: bool = False) -> Member | None:
+    return zones.best_learner(core, _ready_learners(core, as_successor=as_successor))
 
 
 def next_voter(core: Core) -> Member | None:
@@ -249,7 +263,47 @@ def next_voter(core: Core) -> Member | None:
         return None
     if not any(_is_staying(core, voter) for voter in core.configuration.voters):
         return None  # The last voter to leave chooses its own successor.
-    return _best_learner(core)
+    ready = _ready_learners(core)
+    if not ready or zones.leaves_place_empty(core, ready):
+        return None
+    return zones.best_learner(core, ready)
+
+
+def _next_move(core: Core) -> Member | None:
+    """Return the member whose role should change for the sake of the zones, if nothing else is going on."""
+    if not zones.known(core) or core.reconfigure.removals or core.leave.tokens:
+        return None
+    if not can_change(core) or not _do_all_voters_respond(core):
+        return None
+    return zones.next_move(core, _ready_learners(core))
+
+
+def _do_all_voters_respond(core: Core) -> bool:
+    since = core.now - core.parameters.election_timeout
+    return core.is_voter and all(
+        core.is_reachable(replica)
+        and progress.last_heard >= since
+        and progress.match_index >= core.config_index
+        for replica, progress in core.leader.progress.items()
+        if replica in core.configuration.voters
+    )
+
+
+def _move_vote(core: Core) -> None:
+    """Start a move that has been due for long enough, or finish one."""
+    state, member = core.reconfigure, _next_move(core)
+    state.move_heartbeats = state.move_heartbeats + 1 if member and member == state.move else 0
+    state.move = member
+    if member is None:
+        return
+    is_underway = len(core.configuration.voters) > core.settings.max_voters
+    if not is_underway and state.move_heartbeats < MOVE_HEARTBEATS:
+        return
+    if member.role is Role.LEARNER:
+        promote(core, member)
+    else:
+        state.removals[member.replica] = Removal([])
+        next_change(core)
 
 
 def _has_max_voters(core: Core) -> bool:

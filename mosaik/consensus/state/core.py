@@ -64,6 +64,7 @@ from mosaik.consensus.state.membership import (
     LeaveState,
     MergeState,
     ReconfigureState,
+    ZoneState,
 )
 from mosaik.consensus.state.outbox import Outbox, SendContext
 from mosaik.consensus.state.peers import PeerState
@@ -206,6 +207,7 @@ class Core:
         self.leave = LeaveState()
         self.reconfigure = ReconfigureState()
         self.departures = DepartureState()
+        self.zones = ZoneState()
         self.merge = MergeState()
         self.durability = DurabilityState()
 
@@ -316,6 +318,7 @@ class Core:
             bootstrap_expect=self.parameters.bootstrap_expect,
             departed=tuple(sorted(self.departures.departed)),
             untrusted=bool(self.sync_failure.remedy),
+            zone=self.parameters.zone,
         )
 
     def _phase(self) -> Phase:

@@ -88,7 +88,7 @@ class Removal:
 
     Attributes:
         waiters: The local tokens and the members that wait for the result. Empty if the leader itself
-            decided to replace a voter that said goodbye.
+            decided to replace a voter that said goodbye, or to move a vote to another zone.
         barrier: The index of a no-op that the leader appends for this removal; 0 until then. A voter that
             stores it is alive, caught up and able to write. Its commit proves that the leader was still in
             office after the request, so no other leader has added the replica again.
@@ -103,15 +103,25 @@ class ReconfigureState:
     """The configuration changes that wait at the leader. Owned by `membership.reconfigure`.
 
     `joiners` are the replicas to add as learners, by peer id. `heartbeat_index` is the last log index at the
-    previous heartbeat, which a caught-up member has reached.
+    previous heartbeat, which a caught-up member has reached. `move` is the member whose role `zones` has
+    wanted to change for the last `move_heartbeats` heartbeats.
     """
 
     joiners: dict[bytes, Member] = field(default_factory=dict[bytes, Member])
     removals: dict[Replica, Removal] = field(default_factory=dict[Replica, Removal])
     heartbeat_index: int = 0
+    move: Member | None = None
+    move_heartbeats: int = 0
 
     def on_reset(self) -> None:
         self.joiners = {}
+
+
+@dataclass(slots=True)
+class ZoneState:
+    """The last known zones of members and bonded peers. Owned by `membership.zones`."""
+
+    of_peer: dict[bytes, str] = field(default_factory=dict[bytes, str])
 
 
 @dataclass(slots=True)

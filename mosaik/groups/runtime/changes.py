@@ -225,7 +225,9 @@ async def _try_reconfigure(
 
 def _require_feasible(configuration: Configuration, wanted: ConsensusConfig) -> None:
     voters = len(configuration.voters)
-    if wanted.max_voters < voters:
+    # While a vote moves between zones, the voters exceed the limit in force.
+    limit = configuration.settings.max_voters if configuration.settings else voters
+    if wanted.max_voters < min(voters, limit):
         raise ConfigError(
             f"max_voters ({wanted.max_voters}) is below the number of voters ({voters}). Stop and "
             "remove() the surplus voters first; started again afterwards, they join as learners"

@@ -358,6 +358,7 @@ class RunningGroup:
             await self._start_row_files(opened)
             self.is_volatile = opened.volatile
             parameters = config.consensus.parameters(config.group_id, volatile=opened.volatile)
+            parameters = replace(parameters, zone=self.node.zone)
             rng = random.Random(os.urandom(32))  # noqa: S311 - only for timer jitter
             core = Consensus(parameters, recovered, rng, self._loop.time())
             if opened.volatile:

@@ -222,6 +222,7 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
     commit_index = running.state.commit_index
     if (from_leader := _leader_reply(running, view)) is not None:
         matches, commit_index = dict(from_leader.match_indices), from_leader.commit_index
+    zones = running.port.core.known_zones() if running.port.core else {}
     reports: list[MemberReport] = []
     for member in view.configuration.members:
         peer = member.replica.peer
@@ -241,6 +242,7 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
                     applier.code.version if is_self else bond.machine.version if bond else None
                 ),
                 name=entry.name if entry else "",
+                zone=zones.get(peer, ""),
                 addresses=entry.addresses if entry else (),
                 version=__version__ if is_self else statuses.release(peer),
                 match_index=match_index,

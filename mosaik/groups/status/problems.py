@@ -127,6 +127,12 @@ BACKGROUND_PROBLEMS: Final = {
         "The tasks take {size:,} bytes. From {limit:,}, a command that enqueues one fails.",
         "See why they pile up with `mosaik task list`, and release, retry or cancel them.",
     ),
+    "zone_holds_quorum": (
+        "warning",
+        "The zone {zone} has {count} of the {voters} votes, so its loss would stop the group.",
+        "Run members that may vote in three zones, with a max_voters of at least 3. The leader moves "
+        "the votes once all voters respond and run mosaik 0.12.",
+    ),
     "state_large": (
         "warning",
         "The rows take about {size:,} MiB, of the {limit:,} MiB of memory that this process may use.",
@@ -520,6 +526,7 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
             yield problem("catching_up", progress=_catch_up_progress(report))
         if len(available) == needed < len(voters):
             yield problem("quorum_at_risk", None, **counts)
+        yield from _zone_problems(report)
     if report.quota_bytes and (report.state_bytes or 0) >= report.quota_bytes:
         yield problem("quota_reached", size=report.state_bytes, quota=report.quota_bytes)
     limit = running.host.applier.sessions.keys.limits.count
@@ -530,6 +537,15 @@ def _group_problems(running: RunningGroup, view: View, report: GroupReport) -> I
     yield from _sweep_problems(report)
     for member in report.members:
         yield from _member_problems(running, member, report)
+
+
+def _zone_problems(report: GroupReport) -> Iterator[Problem]:
+    zones = sorted({member.zone for member in report.members if member.zone})
+    votes = [member.zone for member in report.members if member.role == "voter"]
+    if len(zones) > 1:
+        zone = max(zones, key=votes.count)
+        if 2 * (count := votes.count(zone)) >= len(votes):
+            yield problem("zone_holds_quorum", zone=zone, count=count, voters=len(votes))
 
 
 def _timer_problems(running: RunningGroup) -> Iterator[Problem]:

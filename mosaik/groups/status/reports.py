@@ -42,6 +42,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         is_leader: True if this node considers the member the leader.
         machine_version: The version of its code, or None if it is not connected.
         name: Its last known name, or empty.
+        zone: Its last known zone, or empty.
         addresses: Its last known addresses.
         version: Its version of mosaik, or None if it has not said.
         match_index: The highest index that the leader knows to be durable on it, or None if unknown.
@@ -60,6 +61,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     is_leader: bool
     machine_version: int | None = None
     name: str = ""
+    zone: str = ""
     addresses: tuple[str, ...] = ()
     version: str | None = None
     match_index: int | None = None

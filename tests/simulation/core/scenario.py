@@ -51,6 +51,7 @@ class NodePlan:
     observer: bool = False
     volatile: bool = False
     reluctance: int = 1
+    zone: str = ""
 
 
 @dataclass(frozen=True)
@@ -116,6 +117,7 @@ class Scenario:
             dead_voter_timeout=4.0,
             read_lease=self.read_lease,
             reluctance=plan.reluctance,
+            zone=plan.zone,
             observer=plan.observer,
             volatile=plan.volatile,
             reset_on_state_loss=self.reset_on_state_loss,

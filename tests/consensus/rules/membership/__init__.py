@@ -12,6 +12,7 @@ from tests.consensus.rules.membership import (
     merge,
     reconfigure,
     settings,
+    zones,
 )
 
 __all__ = [
@@ -26,4 +27,5 @@ __all__ = [
     "merge",
     "reconfigure",
     "settings",
+    "zones",
 ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from mosaik.consensus.effects import LAST_VOTER
+from mosaik.consensus.faults import volatile
 from mosaik.consensus.membership import (
     bootstrap,
     durability,
@@ -135,6 +136,40 @@ def dead_volatile_learners_are_removed() -> None:
     assert len(core_of(transcript, 1).configuration.learners) == 3
     do(transcript, "crash 4", "crash 5", "crash 6", "run 6")
     assert not core_of(transcript, 1).configuration.learners
+
+
+@rule(
+    "a durable learner or observer that stays away is removed, and rejoins when it returns",
+    bug("it stays", edits(reconfigure._is_gone, "not core.is_bonded(learner.replica)", "False")),
+)
+def absent_durable_learners_are_removed_and_rejoin() -> None:
+    transcript = group(1, 2, 3)
+    do(transcript, "node 4", "node 5 observer", "bond all", "run 1", "crash 4", "crash 5", "run 3")
+    core = core_of(transcript, 1)
+    assert len(learners := core.configuration.learners) == 2
+    do(transcript, "run 2")
+    assert not core.configuration.learners
+    do(transcript, "start 4", "start 5", "bond all", "run 1")
+    assert core.configuration.learners == learners
+
+
+@rule(
+    "no loss is declared while a durable learner's removal is uncommitted, because it may be a voter",
+    bug(
+        "the removal counts at once",
+        edits(
+            volatile._is_configuration_uncertain, "core.config_index > core.commit_index", "False"
+        ),
+    ),
+)
+def uncommitted_removal_of_learner_prevents_loss() -> None:
+    transcript = group(1, 2, 3, more="volatile")
+    do(transcript, "submit 1 a", "node 4", "bond all", "run 1", "crash 4", "run 3.5")
+    do(transcript, "cut 1/2,3", "run 1")
+    core = core_of(transcript, 1)
+    assert core.config_index > core.commit_index
+    do(transcript, "crash 2", "crash 3", "heal", "start 2", "start 3", "bond all", "run 10")
+    assert not core.state_loss.cluster_lost
 
 
 @rule(

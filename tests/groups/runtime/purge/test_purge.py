@@ -48,11 +48,16 @@ class Nodes:
         self.networks: dict[str, Network] = {}
         self.groups: dict[str, Any] = {}
         self.voters = 1
+        self.settings: dict[str, Any] = {}
 
     async def start(self, *backends: str, machine: Any = People, **options: Any) -> Any:
         self.voters = max(self.voters, len(backends))
         config = fast(
-            bootstrap_expect=self.voters, election_timeout=1, forward_timeout=20, query_timeout=20
+            bootstrap_expect=self.voters,
+            election_timeout=1,
+            forward_timeout=20,
+            query_timeout=20,
+            **self.settings,
         )
         for name in backends:
             pytest.importorskip({"sqlite": "sqlite3", "rocksdb": "rocksdict"}.get(name, name))
@@ -124,6 +129,21 @@ async def check_sole_member(nodes: Nodes) -> None:
 
 async def test_purge_of_idle_sole_member_erases_value(nodes: Nodes) -> None:
     await check_sole_member(nodes)
+
+
+@pytest.mark.slow
+async def test_learner_that_was_removed_before_purge_erases_value_on_return(nodes: Nodes) -> None:
+    nodes.settings = {"max_voters": 1, "dead_voter_timeout": 1.5}
+    group = await nodes.start("lmdb")
+    await nodes.start("sqlite")
+    await nodes.store_and_delete()
+    await nodes.stop("sqlite")
+    await until(lambda: not group._running.view.configuration.learners, 60)
+    assert not (await group.purge()).outstanding
+    assert holders(nodes.directory)
+    await nodes.start("sqlite")
+    await until(lambda: len(group._running.purger.record.outcomes) == 2, 60)
+    assert not holders(nodes.directory)
 
 
 BUGS = {

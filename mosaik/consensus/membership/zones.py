@@ -1,0 +1,109 @@
+"""Zones: which members should vote, so that the loss of one zone leaves a quorum.
+
+Theory of operation
+-------------------
+A replica names its zone in its `Status`. Zones are not in the log, and no safety property depends on them:
+this module only chooses among the changes that `reconfigure` may make. A member whose zone is unnamed or
+unknown shares it with no other.
+
+Voters are *spread* if every zone has less than half of them. `ranked` orders the candidates so that each
+prefix is as even as it can be: the first member of every zone, then the second, and so on. The *wanted*
+voters are the longest prefix, up to ``max_voters``, that is spread. That may leave places empty: of four
+members in three zones, three vote. If no prefix is spread, all places are filled.
+
+A vote moves only from voters that are not spread to ones that are. The learner is promoted first, so the
+group is never short of a voter. `next_move` derives each step from the configuration, so any leader can
+finish a move. Voters win ties against learners, so no step undoes another. The leader ranks first, so a
+move never needs a transfer of leadership.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from mosaik.consensus.state.core import Core
+from mosaik.primitives.membership import Member, Role
+
+
+def on_status(core: Core, peer: bytes, zone: str | None) -> None:
+    """Record a peer's zone, and forget those of peers that are neither bonded nor members."""
+    core.zones.of_peer = {
+        each: name
+        for each, name in (core.zones.of_peer | {peer: zone}).items()
+        if name and (each in core.peers or core.configuration.of_peer(each))
+    }
+
+
+def known(core: Core) -> dict[bytes, str]:
+    """Return the last known zone of each peer that names one, including this one."""
+    own = {core.me.peer: core.parameters.zone} if core.parameters.zone else {}
+    return core.zones.of_peer | own
+
+
+def _zones_of(core: Core, members: Sequence[Member]) -> list[str | bytes]:
+    zones = known(core)
+    return [zones.get(member.replica.peer, member.replica.peer) for member in members]
+
+
+def _voters(core: Core) -> list[Member]:
+    return [member for member in core.configuration.members if member.role is Role.VOTER]
+
+
+def _is_spread(core: Core, voters: Sequence[Member]) -> bool:
+    return 2 * max(Counter(_zones_of(core, voters)).values()) < len(voters)
+
+
+def ranked(core: Core, members: Sequence[Member]) -> list[Member]:
+    """Return the members in the order in which they should get votes."""
+
+    def preference(member: Member) -> tuple[bool, bool, bool, int]:
+        is_learner = member.role is Role.LEARNER
+        return is_learner, member.replica != core.me, member.reluctance > 1, member.joined
+
+    preferred = sorted(members, key=preference)
+    seen = Counter[str | bytes]()
+    place_in_zone: dict[Member, int] = {}
+    for member, zone in zip(preferred, _zones_of(core, preferred), strict=True):
+        place_in_zone[member] = seen[zone]
+        seen[zone] += 1
+    return sorted(preferred, key=lambda member: place_in_zone[member])
+
+
+def _wanted(core: Core, learners: Sequence[Member]) -> list[Member]:
+    best = ranked(core, [*_voters(core), *learners])[: core.settings.max_voters]
+    prefixes = (best[:count] for count in range(len(best), 0, -1))
+    return next((prefix for prefix in prefixes if _is_spread(core, prefix)), best)
+
+
+def _first_learner(members: Sequence[Member]) -> Member | None:
+    return next((member for member in members if member.role is Role.LEARNER), None)
+
+
+def best_learner(core: Core, learners: Sequence[Member]) -> Member | None:
+    """Return the learner that best complements the voters that have not said goodbye."""
+    staying = [each for each in _voters(core) if each.replica not in core.departures.departed]
+    return _first_learner(ranked(core, [*staying, *learners]))
+
+
+def leaves_place_empty(core: Core, learners: Sequence[Member]) -> bool:
+    """Return True if the votes are best spread without any of these learners, although there is room."""
+    wanted = _wanted(core, learners)
+    return len(wanted) < core.settings.max_voters and _first_learner(wanted) is None
+
+
+def next_move(core: Core, learners: Sequence[Member]) -> Member | None:
+    """Return one of these learners to promote, or a voter to remove, to spread the votes."""
+    voters = ranked(core, _voters(core))
+    if len(voters) > core.settings.max_voters:
+        return voters[-1]
+    if _is_spread(core, voters):
+        return None
+    wanted = _wanted(core, learners)
+    if not _is_spread(core, wanted) or any(_ignores_zones(core, each) for each in voters + wanted):
+        return None
+    return _first_learner(wanted) or voters[-1]
+
+
+def _ignores_zones(core: Core, member: Member) -> bool:
+    """Return True if a member runs mosaik 0.11. As the leader, it would not finish a move."""
+    peer = core.peers.get(member.replica.peer)
+    return peer is not None and peer.status is not None and peer.status.zone is None

@@ -1,0 +1,42 @@
+"""Zones in the settings and in the status."""
+
+import asyncio
+
+import pytest
+
+from mosaik import Network
+from mosaik.cli.output import format_members
+from mosaik.config import Config
+from mosaik.errors import ConfigError
+from tests.groups.fakes import World, fast
+from tests.groups.test_group import close_all, join
+from tests.waiting import until
+
+
+def test_zone_comes_from_argument_or_settings_and_is_validated() -> None:
+    config = Config.load(environ={"MOSAIK_NETWORK__ZONE": "eu-west-1a"})
+    assert Network("app", config=config).zone == "eu-west-1a"
+    assert Network("app", config=config, zone="rack-2").zone == "rack-2"
+    with pytest.raises(ConfigError, match="zone is 'rack 2'"):
+        Network("app", zone="rack 2")
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("zones", ["aab", "abc", "aaa"])
+async def test_status_shows_zones_and_warns_if_one_of_several_holds_the_quorum(
+    world: World, zones: str
+) -> None:
+    nodes = [await world.node() for _ in zones]
+    for node, zone in zip(nodes, zones, strict=True):
+        node.zone = zone
+    groups = [join(node, config=fast(bootstrap_expect=3)) for node in nodes]
+    await groups[0].when().online()
+    core = groups[0]._running.port.core
+    assert core is not None
+    await until(lambda: len(core.known_zones()) == 3)
+    while not (report := await groups[0].inspect()).has_quorum:
+        await asyncio.sleep(0.01)
+    assert sorted(line.split()[-1] for line in format_members(report)) == ["ZONE", *zones]
+    assert any("zone a has 2 of the 3" in it.message for it in report.problems) == (zones == "aab")
+    assert any(it.code == "zone_holds_quorum" for it in report.problems) == (zones == "aab")
+    await close_all(groups)
