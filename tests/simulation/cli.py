@@ -24,12 +24,12 @@ from tests.simulation.runner import (
     scenario_for_seed,
     shrink,
 )
-from tests.simulation.scenario import CLIENT_FAULTS, FAULTS, LEASE_FAULTS
+from tests.simulation.scenario import CLIENT_FAULTS, FAULTS, LEASE_FAULTS, ZONE_FAULTS
 from tests.simulation.seeds import MIN_SEEDS
 
 
 class _Kind(NamedTuple):
-    """The options that select the kind of scenario. At most one is set, apart from ``leases``."""
+    """The options that select the kind of scenario. At most one is set, apart from the last two."""
 
     quorum_loss: bool
     upgrades: bool
@@ -37,6 +37,7 @@ class _Kind(NamedTuple):
     exceptions: bool
     machine: bool
     leases: bool
+    zones: bool
 
     def scenario(self, seed: int) -> Scenario:
         return scenario_for_seed(seed, **self._asdict())
@@ -73,6 +74,7 @@ class _Kind(NamedTuple):
     "--machine", is_flag=True, help="Run a Machine with random code, timers, tasks and migrations."
 )
 @click.option("--leases", is_flag=True, help="Use read leases in every seed, not one in four.")
+@click.option("--zones", is_flag=True, help="Put the nodes into zones, and let learners depart.")
 @click.option("--trace", is_flag=True, help="Print every event (one seed only).")
 @click.option("--shrink/--no-shrink", default=True, help="Minimize a failing scenario.")
 @click.option("--faults", help="Comma-separated faults to inject (one seed only).")
@@ -109,6 +111,7 @@ def simulate(
     exceptions: bool,
     machine: bool,
     leases: bool,
+    zones: bool,
     trace: bool,
     shrink: bool,
     workers: int | None,
@@ -125,8 +128,8 @@ def simulate(
     situations to be meaningful.
     """
     changes = {name: value for name, value in changes.items() if value is not None}
-    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine, leases)
-    if sum(kind) - leases > 1:
+    kind = _Kind(quorum_loss, upgrades, coordination, exceptions, machine, leases, zones)
+    if sum(kind) - leases - zones > 1:
         raise click.UsageError(
             "--quorum-loss, --upgrades, --coordination, --exceptions and --machine cannot be combined"
         )
@@ -234,6 +237,8 @@ def _customize(scenario: Scenario, changes: dict[str, Any]) -> Scenario:
         known = {**FAULTS, **CLIENT_FAULTS} if scenario.coordination else FAULTS
         if scenario.leases:
             known = {**known, **LEASE_FAULTS}
+        if scenario.zones:
+            known = {**known, **ZONE_FAULTS}
         names = [name.strip() for name in fault_list.split(",") if name.strip()]
         for name in names:
             if name not in known:

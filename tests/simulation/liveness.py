@@ -21,6 +21,11 @@ from tests.simulation.checks.reference_office import Action, Call
 from tests.simulation.faults.minority_failure import check_minority_failure
 from tests.simulation.faults.quiescent_failure import check_quiescent_failure
 from tests.simulation.faults.scattered_corruption import inject_scattered_corruption
+from tests.simulation.placement import (
+    check_absent_learner_is_removed,
+    check_votes_stay,
+    placement_problem,
+)
 from tests.simulation.workload.clients import Clients
 from tests.simulation.world.box_office import office_of
 from tests.simulation.world.node import SimNode
@@ -59,6 +64,9 @@ def check_recovery(world: World, clients: Clients) -> int:
         Violation: The group did not converge in time, or a safety property was violated.
     """
     require_convergence(world)
+    if world.scenario.zones:
+        check_votes_stay(world)
+        check_absent_learner_is_removed(world, require_convergence)
     check_minority_failure(world, partial(_probe, world))
     require_convergence(world, _QUICK_RECOVERY_TIMEOUT)
     if world.scenario.companion:
@@ -123,8 +131,10 @@ def _check_closed_voter_is_replaced(world: World) -> None:
     node.crash(persist_write=True)
     after = _any_configuration(world)
     world.ledger.counts["closed voters replaced"] += 1
+    # With zones, a place beyond the third stays empty if filling it would give one zone too many votes.
+    expected = 3 if world.scenario.zones else len(before.voters)
     world.ledger.require(
-        replica not in after.voters and len(after.voters) >= len(before.voters),
+        replica not in after.voters and len(after.voters) >= expected,
         Property.LIVENESS,
         f"{node.name} closed the group {_CLOSED_VOTER_TIMEOUT:g} s ago and was not replaced: {after}",
     )
@@ -187,9 +197,15 @@ def _fault_tolerance_problem(world: World, configuration: Configuration) -> str:
     candidates = [node for node in world.nodes if not node.observer]
     if orphaned := voters - {node.replica for node in candidates}:
         return f"the voters {orphaned} no longer exist"
-    eligible = sum(not (configuration.durable and node.disk.volatile) for node in candidates)
-    if len(voters) < min(world.scenario.max_voters, eligible):
-        return f"only {len(voters)} of {eligible} eligible replicas are voters"
+    eligible = [node for node in candidates if not (configuration.durable and node.disk.volatile)]
+    if world.scenario.zones:
+        if {each.replica for each in configuration.members} != {it.replica for it in world.nodes}:
+            return f"the members are not the running nodes: {configuration}"
+        voting = [node for node in eligible if node.replica in voters]
+        if problem := placement_problem(voting, eligible, world.scenario.max_voters):
+            return problem
+    elif len(voters) < min(world.scenario.max_voters, len(eligible)):
+        return f"only {len(voters)} of {len(eligible)} eligible replicas are voters"
     suspect = [node.name for node in world.nodes if node.has_suspect_tail]
     return f"{suspect} still have a suspect tail" if suspect else ""
 

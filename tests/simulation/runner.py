@@ -17,6 +17,7 @@ from tests.simulation.scenario import (
     with_coordination,
     with_exceptions,
     with_machine,
+    with_zones,
 )
 from tests.simulation.seeds import SeedResult
 from tests.simulation.simulation import Simulation
@@ -146,9 +147,13 @@ def scenario_for_seed(
     exceptions: bool = False,
     machine: bool = False,
     leases: bool = False,
+    zones: bool = False,
 ) -> Scenario:
     """Return the scenario that a seed draws; see `draw_scenario`. One with upgrades has snapshots."""
-    drawn = draw_scenario(random.Random(seed), quorum_loss=quorum_loss, leases=leases)
+    rng = random.Random(seed)
+    drawn = draw_scenario(rng, quorum_loss=quorum_loss, leases=leases)
+    if zones:
+        drawn = with_zones(drawn, rng)
     if upgrades:
         return replace(
             drawn, upgrades=True, exceptions=False, snapshot_entries=drawn.snapshot_entries or 20
@@ -232,12 +237,15 @@ def replay_command(
     machine = scenario is not None and scenario.machine
     upgrades = scenario is not None and scenario.upgrades and not machine
     coordination = scenario is not None and scenario.coordination
-    draw = partial(scenario_for_seed, seed, quorum_loss=quorum_loss)
+    zones = scenario is not None and bool(scenario.zones)
+    draw = partial(scenario_for_seed, seed, quorum_loss=quorum_loss, zones=zones)
     leases = scenario is not None and scenario.leases and not draw().leases
     drawn = draw(upgrades=upgrades, coordination=coordination, machine=machine, leases=leases)
     words = [f"--seed {seed}"]
     if leases:
         words.append("--leases")
+    if zones:
+        words.append("--zones")
     if quorum_loss:
         words.append("--quorum-loss")
     if upgrades:

@@ -15,12 +15,14 @@ __all__ = [
     "CLIENT_FAULTS",
     "FAULTS",
     "RELIABLE",
+    "ZONE_FAULTS",
     "NetworkQuality",
     "Scenario",
     "draw_scenario",
     "with_coordination",
     "with_exceptions",
     "with_machine",
+    "with_zones",
 ]
 
 #: Every fault type, with the default mean time between two occurrences in virtual seconds.
@@ -75,12 +77,14 @@ LEASE_FAULTS: Final[Mapping[str, float]] = {
     "suspend": 12.0,
     "clock drift": 8.0,
 }
+#: The same for the faults that every scenario with `Scenario.zones` has.
+ZONE_FAULTS: Final[Mapping[str, float]] = {"join": 3.0, "learner departure": 15.0}
 #: The member faults that every scenario with coordination has, and those that it keeps if drawn.
 _COORDINATION_FAULTS: Final = ("crash leader", "isolate leader", "pause leader", "clock jump")
 _OPTIONAL_COORDINATION_FAULTS: Final = (
     *("crash", "power failure", "shutdown", "pause", "clock drift", "slow disk"),
     *("partition", "one-way partition", "slow network", "connection reset"),
-    *("leadership transfer", "join", "slow leader disk", "change read lease"),
+    *("leadership transfer", "join", "slow leader disk", "change read lease", "learner departure"),
 )
 
 #: A node count that is larger than any simulated group.
@@ -155,6 +159,7 @@ class Scenario:
         machine: Run a `Machine` instead of `Map`. See `with_machine`.
         leases: Use read leases, with more queries and clocks of different rates. See `with_leases`.
         read_lease: The duration that the nodes declare. With 0, only an operator turns leases on.
+        zones: One letter for the zone of each node, in the order in which they start. See `with_zones`.
     """
 
     nodes: int = 3
@@ -183,6 +188,7 @@ class Scenario:
     machine: bool = False
     leases: bool = False
     read_lease: float = 0.0
+    zones: str = ""
 
     @property
     def has_map(self) -> bool:
@@ -283,6 +289,17 @@ def with_leases(drawn: Scenario, read_lease: float) -> Scenario:
     """Add read leases, which an operator turns on and off, and makes shorter and longer."""
     faults = {**drawn.faults, **LEASE_FAULTS}
     return replace(drawn, leases=True, read_lease=read_lease, faults=faults)
+
+
+def with_zones(drawn: Scenario, rng: random.Random) -> Scenario:
+    """Add zones, mostly with too many of the first voters in one, and learners that come and go."""
+    return replace(
+        drawn,
+        zones=rng.choice(("aabcbc", "aaabcc", "abcabc", "abacba", "aabcd", "aab")),
+        joiners=max(drawn.joiners, 6 - drawn.nodes),
+        max_voters=rng.choice((3, 3, 5)),
+        faults={**drawn.faults, **ZONE_FAULTS},
+    )
 
 
 def with_exceptions(drawn: Scenario) -> Scenario:

@@ -15,6 +15,7 @@ from tests.simulation.bugs import (
     snapshots,
     storage,
     upgrades,
+    zones,
 )
 from tests.simulation.bugs.bug import MIN_COMMANDS, SimulatedBug
 
@@ -33,4 +34,5 @@ __all__ = [
     "snapshots",
     "storage",
     "upgrades",
+    "zones",
 ]

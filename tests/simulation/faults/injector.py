@@ -87,6 +87,7 @@ class FaultInjector:
             "join": operator.add_joiner,
             "corrupt snapshot": self._corrupt_snapshot,
             "change read lease": operator.change_read_lease,
+            "learner departure": self._learner_departure,
             "suspend": self._suspend,
             "client crash": self._client_crash,
             "client pause": lambda record: self._pause(world.random_client(), record),
@@ -181,6 +182,16 @@ class FaultInjector:
             record()
             node.crash(power_loss=self._rng.random() < 0.3)
             self._restart_later(node)
+
+    def _learner_departure(self, record: _Record) -> None:
+        """Stop a learner for about `dead_voter_timeout`, so that its return may race with its removal."""
+        running = self._world.running_nodes()
+        learners = [it for it in running if it.core and it.replica in it.configuration.learners]
+        if learners and self._budget.can_lose(node := self._rng.choice(learners)):
+            record()
+            self._budget.expect_removal(node, _LONG_OUTAGE_SECONDS[1])
+            node.crash()
+            self._later(5.0, _LONG_OUTAGE_SECONDS[1], node.start)
 
     def _power_failure(self, record: _Record) -> None:
         """Cut the power of all machines at once."""

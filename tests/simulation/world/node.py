@@ -89,7 +89,8 @@ class NodeListener(Protocol):
 class _SimHost:
     """The host interface that `Groups` needs. It takes the place of `Network`."""
 
-    def __init__(self, transport: SimTransport, discovery: DiscoveryService) -> None:
+    def __init__(self, transport: SimTransport, discovery: DiscoveryService, zone: str) -> None:
+        self.zone: Final = zone
         self.peer: Final = transport.peer
         self.network_id: Final = NETWORK_ID
         self.key_uses: Final = KeyUses()
@@ -167,6 +168,7 @@ class SimNode(MonitoredNode):
         live_store: The store that the process has opened.
         worker: The writer of that store.
         observer: Whether the node joins as an observer.
+        zone: The node's zone, or empty.
         closing: Whether the application is closing the group in order to exit.
         terminated: Whether the group has terminated in the current process.
         join_gap: Seconds for which the next process runs only another group. None draws them.
@@ -194,6 +196,7 @@ class SimNode(MonitoredNode):
         self.observer = self.closing = self.terminated = False
         self.join_gap: float | None = None
         self.starts = 0
+        self.zone = ""
         self.release = self._started_release = Release()
         self.auto_upgrade = True
         self.fixed_through = 0
@@ -332,7 +335,7 @@ class SimNode(MonitoredNode):
             bootstrap=[address for address in addresses if address != transport.address],
             config=_DISCOVERY_CONFIG,
         )
-        host = _SimHost(transport, discovery)
+        host = _SimHost(transport, discovery, self.zone)
         host.accept(DISCOVERY, discovery.accept)
         await transport.start(host.dispatch)
         await discovery.start()

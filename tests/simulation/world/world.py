@@ -93,6 +93,8 @@ class World(RunContext):
         """Create a node without starting it."""
         assert self._directory is not None
         node = SimNode(self, self._listener, f"n{len(self.nodes) + 1}", self._directory)
+        if zones := self.scenario.zones:
+            node.zone = zones[len(self.nodes) % len(zones)]
         self.nodes.append(node)
         return node
 
