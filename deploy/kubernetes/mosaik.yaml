@@ -64,6 +64,14 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: mosaik}
+      # Where every machine has a zone, make this DoNotSchedule. With more than three replicas, also set
+      # MOSAIK_NETWORK__ZONE; see docs/how-to/spread-over-zones.md.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: mosaik}
       containers:
         - name: node
           image: mosaik:0.11.0  # Built from deploy/docker/Dockerfile, which sets the paths and ports.

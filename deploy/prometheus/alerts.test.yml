@@ -133,6 +133,102 @@ tests:
               summary: "A member is falling behind, as seen by a"
               description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
 
+  - name: MosaikMemberUnavailable
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="member_unreachable",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="member_unreachable",severity="warning"}'
+        values: 0+0x78 1+0x21
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikMemberUnavailable
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: member_unreachable, severity: warning}
+            exp_annotations:
+              summary: "A member is unreachable or unhealthy, as seen by a"
+              description: "That holds back the next release. `mosaik status` names the member; start, repair or remove it."
+
+  - name: MosaikUpgradeFailed
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="migration_failed",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="migration_failed",severity="warning"}'
+        values: 0+0x78 1+0x21
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikUpgradeFailed
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: migration_failed, severity: warning}
+            exp_annotations:
+              summary: "A new version or schema has failed on a"
+              description: "The old one stays in force. Deploy a fix, or correct the data and run `mosaik upgrade`."
+
+  - name: MosaikUpgradeStuck
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="schemas_differ",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="schemas_differ",severity="warning"}'
+        values: 0+0x78 1+0x21
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikUpgradeStuck
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: schemas_differ, severity: warning}
+            exp_annotations:
+              summary: "A release does not come into force on a"
+              description: "`mosaik status` says what it waits for."
+
+  - name: MosaikNotCatchingUp
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="catching_up",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="catching_up",severity="warning"}'
+        values: 0+0x78 1+0x21
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikNotCatchingUp
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: catching_up, severity: warning}
+            exp_annotations:
+              summary: "a does not catch up with its group"
+              description: "Its status shows the progress. Check its link and its disk, and the leader's snapshot rate."
+
+  - name: MosaikNodeDegraded
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="suspect_tail",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="suspect_tail",severity="warning"}'
+        values: 0+0x78 1+0x21
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikNodeDegraded
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: suspect_tail, severity: warning}
+            exp_annotations:
+              summary: "a has a problem that holds up a rolling restart"
+              description: "`mosaik status --wait` fails until it is solved. The node's status has the remedy."
+
+  - name: MosaikZoneHoldsQuorum
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="zone_holds_quorum",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="zone_holds_quorum",severity="warning"}'
+        values: 0+0x78 1+0x21
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikZoneHoldsQuorum
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: zone_holds_quorum, severity: warning}
+            exp_annotations:
+              summary: "The loss of one zone would stop a group on a"
+              description: "`mosaik status` names the zone. Run members that may vote in three zones."
+
   - name: MosaikQuotaReached
     interval: 15s
     input_series:

@@ -74,6 +74,60 @@ groups:
           summary: "A member is falling behind, as seen by {{ $labels.instance }}"
           description: "mosaik_member_lag_entries names it. Check its disk, its CPU and the network."
 
+      - alert: MosaikMemberUnavailable
+        expr: mosaik_problems{code=~"member_unreachable|member_unhealthy"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member is unreachable or unhealthy, as seen by {{ $labels.instance }}"
+          description: "That holds back the next release. `mosaik status` names the member; start, repair or remove it."
+
+      - alert: MosaikUpgradeFailed
+        expr: mosaik_problems{code=~"migration_failed|schema_failed"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A new version or schema has failed on {{ $labels.instance }}"
+          description: "The old one stays in force. Deploy a fix, or correct the data and run `mosaik upgrade`."
+
+      - alert: MosaikUpgradeStuck
+        expr: mosaik_problems{code=~"schemas_differ|migrating|safe_mode|code_changed"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A release does not come into force on {{ $labels.instance }}"
+          description: "`mosaik status` says what it waits for."
+
+      - alert: MosaikNotCatchingUp
+        expr: mosaik_problems{code=~"catching_up|cannot_catch_up"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not catch up with its group"
+          description: "Its status shows the progress. Check its link and its disk, and the leader's snapshot rate."
+
+      - alert: MosaikNodeDegraded
+        expr: mosaik_problems{code=~"suspect_tail|untrusted_store|store_slow|rows_not_written|unserved_logs|loop_delayed|threads_delayed|node_closed"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a problem that holds up a rolling restart"
+          description: "`mosaik status --wait` fails until it is solved. The node's status has the remedy."
+
+      - alert: MosaikZoneHoldsQuorum
+        expr: mosaik_problems{code="zone_holds_quorum"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The loss of one zone would stop a group on {{ $labels.instance }}"
+          description: "`mosaik status` names the zone. Run members that may vote in three zones."
+
       - alert: MosaikQuotaReached
         expr: mosaik_problems{code="quota_reached"} > 0
         labels:

@@ -17,7 +17,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from mosaik import Client, Machine, Network, Rejected, command
 from mosaik.coordination import KV
 from mosaik.groups.runtime.activity import CommandCounts
-from mosaik.groups.status.problems import CATALOG
+from mosaik.groups.status.problems import BACKGROUND_PROBLEMS, CATALOG
 from mosaik.machines import Counter
 from mosaik.machines.key_value import KeyValue
 from mosaik.monitoring.metrics import MetricsCollector
@@ -172,6 +172,11 @@ def test_reference_lists_every_problem_and_alert() -> None:
     assert re.findall(r"alertname: (\w+)", (RULES / "alerts.test.yml").read_text()) == [
         name for name, _ in alerts
     ]
+
+
+def test_every_problem_that_holds_up_a_release_has_an_alert() -> None:
+    selectors = re.findall(r'code=~?"(.+?)"', (RULES / "alerts.yml").read_text())
+    assert CATALOG.keys() - BACKGROUND_PROBLEMS.keys() - {*"|".join(selectors).split("|")} == set()
 
 
 async def test_rules_and_dashboard_use_only_metrics_and_problems_that_exist(
