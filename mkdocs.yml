@@ -108,6 +108,7 @@ nav:
   - Operate:
       - Run:
           - how-to/deploy.md
+          - how-to/spread-over-zones.md
           - how-to/runbook.md
           - how-to/administer-a-cluster.md
           - how-to/operate-a-node.md
