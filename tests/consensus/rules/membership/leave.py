@@ -281,7 +281,8 @@ def removal_cancels_queued_join() -> None:
     queued = peer[0]
     do(transcript, "crash 3", "wipe 3", "start 3", "bond 1 3", "deliver 3>1")
     do(transcript, f"leave {queued}", f"deliver {queued}>1")
-    assert matching(do(transcript, "run 5"), f"n{queued} answers: done")
+    # Sooner than `dead_voter_timeout`, which would remove it too.
+    assert matching(do(transcript, "run 3"), f"n{queued} answers: done")
     assert leader.configuration.of_peer(peer) is None
 
 
@@ -306,7 +307,8 @@ def leave_removes_earlier_incarnation() -> None:
             "tick 0.02",
             "deliver 1>2 1>3 persist=1 persist=2 persist=3 2>1 3>1",
         )
-    assert matching(do(transcript, "drop 4>1", "leave 4", "run 5"), "n4.1 answers: done")
+    # Sooner than `dead_voter_timeout`, which would remove it too.
+    assert matching(do(transcript, "drop 4>1", "leave 4", "run 0.7"), "n4.1 answers: done")
     assert leader.configuration.of_peer(added.peer) is None
 
 
