@@ -7,11 +7,29 @@ from typing import NamedTuple
 from mosaik.primitives.membership import Replica
 
 
+@dataclass(slots=True)
+class Pace:
+    """How a holder keeps up with the quorum, over all its loans of one term.
+
+    Attributes:
+        awaited_index: The commit whose wait for the holder is being timed, or 0.
+        late_at: From when that wait counts as a delay.
+        delays: Rises with each delayed commit, and falls with each other one.
+        withheld_until: Until when it gets no loan.
+    """
+
+    awaited_index: int = 0
+    late_at: float = inf
+    delays: int = 0
+    withheld_until: float = -inf
+
+
 class Loan(NamedTuple):
     """The leader's record of a member's lease. `last_index` is where its log ended at the grant."""
 
     until: float
     last_index: int
+    pace: Pace
 
 
 @dataclass(slots=True)

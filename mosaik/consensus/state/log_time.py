@@ -16,6 +16,19 @@ The leader sends its log time with every message, so its successor continues fro
 clock says. A leader that has heard no log time since it started cannot measure how long the group was down.
 It begins with the latest time that both it and a majority of the voters have reached, or with the last
 entry's time if that is later.
+
+A stall makes a correct wall clock seem ahead, in three ways. Leases and sessions expire by log time, so each
+correction is limited twice: by the wall clock, and by time that a monotonic clock has measured. A wrong wall
+clock alone thus moves nothing, and with correct ones log time never passes the true time.
+
+* **A leader's first message is old when it is read.** The follower cannot tell that from a leader whose time
+  is behind. It adopts the time, and keeps the difference as its *doubt*, if the silence before the message
+  was that long. Later messages make up the difference or confirm it. If the follower is elected first, it
+  adds the doubt, as far as a majority's wall clocks have come.
+* **The votes are old when they are read.** Their clocks may have advanced by the time since the last step.
+* **The timers' clock has missed the stall**, because it was read before, or the system was suspended. The
+  lease clock has counted that time, so it is added at the end of the step. If the timers' clock then catches
+  up, it is not counted again.
 """
 
 from collections.abc import Collection
@@ -56,6 +69,18 @@ class LogClock:
         #: The wall clock minus log time at the last `check`, and whether that was reported as wrong.
         self._offset_ms = 0.0
         self._wrong = False
+        self._started_at = now
+        #: The time between the last two ticks.
+        self._elapsed_ms = 0.0
+        #: The log time in the last message of a leader, or at this replica's own election.
+        self._heard_ms = 0
+        #: By how much ``_ms`` may be behind because of a delayed message, and since when.
+        self._doubt_ms = 0.0
+        self._doubted_at = now
+        #: The lease clock minus the timers' clock at the last `check`, in seconds.
+        self._lease_lead = inf
+        #: What was added to ``_ms`` since the last tick, and may be part of the next one too.
+        self._advanced_ms = 0.0
 
     @property
     def step_due(self) -> float:
@@ -63,11 +88,14 @@ class LogClock:
         return self._ahead_since + STEP_AFTER
 
     def tick(self, now: float, wall_ms: int) -> None:
-        elapsed_ms = (now - self._now) * 1000
+        elapsed_ms = self._elapsed_ms = (now - self._now) * 1000
         self._now, self._wall_ms = now, wall_ms
         if self._ms is None:
             return
         self._ms += elapsed_ms
+        if self._advanced_ms and elapsed_ms:
+            self._ms -= max(0.0, min(self._advanced_ms, elapsed_ms, self._ms - wall_ms))
+            self._advanced_ms = 0.0
         offset = wall_ms - self._ms
         if -SLEW_LIMIT_MS <= offset <= TOLERANCE_MS:
             max_slew = elapsed_ms * _SLEW
@@ -99,8 +127,37 @@ class LogClock:
         After the leader's `first` message the clock only moves forward, because a message may be delayed.
         """
         self._ahead_since = inf
-        if leader_ms and (first or self._ms is None or leader_ms > self._ms):
+        if not leader_ms:
+            return
+        gain = 0.0 if self._ms is None else leader_ms - self._ms
+        if gain > TOLERANCE_MS:
+            self._advanced_ms += gain
+        if first or self._ms is None:
+            self._doubt_ms, self._doubted_at = self._possible_delay(leader_ms), self._now
             self._ms = leader_ms
+        elif self._doubt_ms:
+            self._review_doubt(gain)
+        if gain > 0:
+            self._ms = leader_ms
+        self._heard_ms = leader_ms
+
+    def _possible_delay(self, leader_ms: int) -> float:
+        """Return how far a leader's first message is behind; 0 if little, or if no delay explains it."""
+        if self._ms is None:
+            own_ms = float(self._wall_ms)
+            earliest_ms = own_ms - (self._now - self._started_at) * 1000
+        else:
+            own_ms, earliest_ms = self._ms + self._doubt_ms, self._heard_ms
+        is_delay = earliest_ms - TOLERANCE_MS <= leader_ms < own_ms - TOLERANCE_MS / 2
+        return own_ms - leader_ms if is_delay else 0.0
+
+    def _review_doubt(self, gain: float) -> None:
+        """Reduce the doubt by what a message has made up. End it once messages arrive at an even pace."""
+        self._doubt_ms = max(0.0, self._doubt_ms - max(0.0, gain))
+        if abs(gain) > TOLERANCE_MS / 2:
+            self._doubted_at = self._now
+        elif self._now >= self._doubted_at + self.report_lifetime:
+            self._doubt_ms = 0.0
 
     def record_wall_clock(self, voter: Replica, wall_ms: int) -> None:
         """Record a voter's wall clock. A voter that reports none (0) counts as agreeing with this replica."""
@@ -111,10 +168,14 @@ class LogClock:
     def on_elected(self, me: Replica, voters: Collection[Replica], last_entry_ms: int) -> None:
         """Set the clock of a new leader whose last entry has the timestamp ``last_entry_ms``."""
         self._ahead_since = inf
+        majority_ms: float = self._majority_ms(me, voters)
+        if majority_ms and self._elapsed_ms > TOLERANCE_MS:
+            majority_ms = min(self._wall_ms, majority_ms + self._elapsed_ms)
         if self._ms is None:
             # The votes that bootstrap a group carry no clocks.
-            self._ms = self._majority_ms(me, voters) or self._wall_ms
-        self._ms = max(self._ms, last_entry_ms)
+            self._ms = majority_ms or self._wall_ms
+        self._ms = max(self._ms, min(self._ms + self._doubt_ms, majority_ms), last_entry_ms)
+        self._doubt_ms, self._heard_ms = 0.0, int(self._ms)
 
     def step_forward(self, me: Replica, voters: Collection[Replica]) -> str | None:
         """Step a leader's log time to the wall clock if a majority has been ahead for long enough.
@@ -139,13 +200,21 @@ class LogClock:
             f"have been ahead of it for {STEP_AFTER:g} s"
         )
 
-    def check(self) -> str | None:
-        """Return a message to log if the wall clock has jumped or drifted from log time since the last
-        call.
+    def check(self, lease_now: float) -> str | None:
+        """End a step. Return a message to log if the wall clock has jumped or drifted from log time.
+
+        Time that only the lease clock has counted is added here, so that `peek` stays exact.
         """
+        previous_lead, self._lease_lead = self._lease_lead, lease_now - self._now
         if self._ms is None:
             return None
         offset = self._wall_ms - self._ms
+        if offset > TOLERANCE_MS:
+            missed_ms = min(offset, (self._lease_lead - previous_lead) * 1000)
+            if missed_ms > _NOISE_MS and offset - missed_ms - self._doubt_ms <= TOLERANCE_MS:
+                self._ms += missed_ms
+                self._advanced_ms += missed_ms
+            offset = max(0.0, self._wall_ms - self._ms - self._doubt_ms)
         previous, self._offset_ms = self._offset_ms, offset
         if not self._wrong and -TOLERANCE_MS <= offset <= TOLERANCE_MS:
             return None

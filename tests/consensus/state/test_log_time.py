@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import pytest
 
 from mosaik.consensus import Effects, EventKind, Input, View
-from mosaik.consensus.state.log_time import STEP_AFTER
+from mosaik.consensus.state.log_time import STEP_AFTER, LogClock
+from mosaik.primitives.membership import Replica
 from tests.consensus.transcript import Transcript
 from tests.simulation.core.node import SimNode
 
@@ -122,3 +123,82 @@ def test_log_time_converges_to_clocks_that_were_set_back_a_little() -> None:
     assert group.error() == pytest.approx(-100, abs=10)
     group.do("run 35")
     assert group.error() == -400
+
+
+VOTERS = [Replica(bytes([number]) * 32, bytes(16), 0) for number in range(3)]
+
+
+def at(seconds: float) -> int:
+    return TODAY + int(seconds * 1000)
+
+
+def follower(*, has_heard: bool = True) -> LogClock:
+    clock = LogClock(0, report_lifetime=2)
+    clock.tick(0, at(0))
+    if has_heard:
+        clock.follow(at(0), first=True)
+    assert clock.check(0) is None
+    return clock
+
+
+def elect(clock: LogClock, voter_ms: int) -> int:
+    clock.record_wall_clock(VOTERS[1], voter_ms)
+    clock.on_elected(VOTERS[0], VOTERS, 0)
+    return clock.read(0)
+
+
+@pytest.mark.parametrize("has_heard", [True, False])
+def test_message_read_after_a_stall_neither_warns_nor_sets_successor_back(has_heard: bool) -> None:
+    clock = follower(has_heard=has_heard)
+    clock.tick(6, at(6))
+    clock.follow(at(0.1), first=True)
+    clock.follow(at(0.2), first=False)
+    assert clock.check(6) is None
+    assert elect(clock, at(6)) == at(6)
+
+
+@pytest.mark.parametrize(("wall", "voter", "expected"), [(900, 900, 6.1), (6.1, 2, 2)])
+def test_doubt_is_limited_by_elapsed_time_and_by_the_majority(
+    wall: float, voter: float, expected: float
+) -> None:
+    clock = follower()
+    clock.tick(6, at(6))
+    clock.follow(at(0), first=True)
+    clock.tick(6.1, at(wall))
+    assert elect(clock, at(voter)) == about(at(expected))
+
+
+@pytest.mark.parametrize(("behind", "seconds"), [(5, 3), (900, 0)])
+def test_leader_that_is_truly_behind_is_continued_without_a_leap(behind: int, seconds: int) -> None:
+    clock, end = follower(), 6 + seconds
+    for now in range(6, end + 1):
+        clock.tick(now, at(now))
+        clock.follow(at(now - behind), first=now == 6)
+    assert "ahead of" in (clock.check(end) or "")
+    assert elect(clock, at(end)) == at(end - behind)
+
+
+@pytest.mark.parametrize("wall", [6, 900])
+def test_votes_read_after_a_stall_count_as_that_much_later(wall: int) -> None:
+    clock = follower(has_heard=False)
+    clock.tick(6, at(wall))
+    assert elect(clock, at(0)) == at(6)
+
+
+@pytest.mark.parametrize("hears_leader", [False, True])
+@pytest.mark.parametrize("next_now", [1, 7], ids=["suspended", "cached"])
+def test_time_that_the_timers_have_missed_counts_once(next_now: int, hears_leader: bool) -> None:
+    clock = follower()
+    clock.tick(0, at(6))
+    if hears_leader:
+        clock.follow(at(6), first=False)
+    assert clock.check(6) is None
+    clock.tick(next_now, at(7))
+    assert (clock.read(0), clock.check(7)) == (at(7), None)
+
+
+def test_wall_clock_that_jumps_during_a_suspension_is_not_followed() -> None:
+    clock = follower()
+    clock.tick(0, at(900))
+    assert "ahead of" in (clock.check(6) or "")
+    assert clock.read(0) <= at(6)
