@@ -11,6 +11,9 @@ Chunks share the bond with Raft's messages, which wait behind every chunk in fli
 asks for only a window of bytes at a time, and for more only when it has consumed them. The window
 grows while requests are answered about as fast as the fastest so far. It shrinks when they take
 longer, which means that chunks are queueing (as in TCP Vegas).
+
+A link that suddenly slows down must still deliver a whole window before the next heartbeat. So the window
+has a limit, which is large only where the shortest round trip requires that.
 """
 
 import asyncio
@@ -24,7 +27,9 @@ from typing import Final
 from mosaik.encoding.digest import short
 from mosaik.errors import InvalidSnapshot, ProtocolViolation, SnapshotUnavailable
 from mosaik.groups.bonds.bond import Bond, Bonds
+from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.bonds.wire import (
+    BASE_SNAPSHOT_WINDOW,
     MAX_SNAPSHOT_WINDOW,
     SnapshotChunk,
     SnapshotCredit,
@@ -42,12 +47,15 @@ STALL_TIMEOUT: Final = 30.0
 #: Seconds between two log messages about the progress.
 _LOG_INTERVAL: Final = 5.0
 _MIN_WINDOW: Final = 8 * 1024
+#: The bytes per second that the window's limit allows on a long link.
+_LONG_LINK_RATE: Final = 20 * 1024 * 1024
 
 
 class Window:
     """The bytes to request ahead, such that chunks delay other messages by ``max_delay`` s at most."""
 
-    def __init__(self, max_delay: float) -> None:
+    def __init__(self, max_delay: float, max_size: int) -> None:
+        self._max_size = max_size
         self._max_delay = max_delay
         self.size = _MIN_WINDOW
         self._fastest = math.inf
@@ -64,7 +72,8 @@ class Window:
             self._fastest = min(self._fastest, now - requested_at)
             is_queueing = now - requested_at > self._fastest + self._max_delay
             self.size += -(size // 2) if is_queueing else size // 2
-            self.size = max(_MIN_WINDOW, min(self.size, MAX_SNAPSHOT_WINDOW))
+            limit = max(BASE_SNAPSHOT_WINDOW, int(self._fastest * _LONG_LINK_RATE))
+            self.size = max(_MIN_WINDOW, min(self.size, limit, self._max_size))
 
 
 class _Request:
@@ -174,7 +183,8 @@ class Download:
             await asyncio.sleep(self._interval)  # Poll: no event announces that a peer is ready.
 
     def _start_request(self, bond: Bond) -> _Request:
-        window = Window(self._interval / 4)
+        is_old = bond.protocol_version < PROTOCOL_0_12
+        window = Window(self._interval / 4, BASE_SNAPSHOT_WINDOW if is_old else MAX_SNAPSHOT_WINDOW)
         request = self._request = _Request(bond, next(self._tokens), self.offset, window)
         self._extend(request)
         bond.send(SnapshotRequest(request.token, self.snapshot.digest, self.offset, request.until))

@@ -14,7 +14,9 @@ import pytest_asyncio
 
 from mosaik.errors import CodecError, ProtocolViolation, SnapshotUnavailable
 from mosaik.groups.bonds.bond import Bond, BondTable
+from mosaik.groups.bonds.versions import PROTOCOL_0_11, PROTOCOL_0_12
 from mosaik.groups.bonds.wire import (
+    BASE_SNAPSHOT_WINDOW,
     MAX_SNAPSHOT_CHUNK,
     MAX_SNAPSHOT_WINDOW,
     SnapshotChunk,
@@ -35,7 +37,7 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.waiting import turns, until
 
-SIZE: Final = 2 * MAX_SNAPSHOT_WINDOW
+SIZE: Final = 2 * BASE_SNAPSHOT_WINDOW
 
 
 class Peer:
@@ -44,6 +46,7 @@ class Peer:
     def __init__(self) -> None:
         self.remote = PeerId.from_bytes(os.urandom(32))
         self.is_terminated = False
+        self.protocol_version = PROTOCOL_0_12
         self.sent: list[Any] = []
         self.send = self.sent.append
         self.bond = cast("Bond", self)
@@ -103,7 +106,7 @@ async def test_upload_sends_only_what_was_requested(sender: Sender) -> None:
     await turns(50)
     assert peer.received == 100_000
     with pytest.raises(ProtocolViolation):
-        sender.uploader.on_message(peer.bond, SnapshotCredit(1, SIZE))
+        sender.uploader.on_message(peer.bond, SnapshotCredit(1, 100_001 + MAX_SNAPSHOT_WINDOW))
 
 
 async def test_uploads_are_limited_in_number_and_to_one_per_peer(sender: Sender) -> None:
@@ -197,13 +200,15 @@ async def test_download_from_silent_peer_gives_up(monkeypatch: pytest.MonkeyPatc
     assert isinstance(peer.sent[-1], SnapshotEnd)
 
 
-@pytest.mark.parametrize(("rate", "round_trip"), [(250e3, 0.01), (2e6, 0.001), (1e9, 0.2)])
+@pytest.mark.parametrize(
+    ("rate", "round_trip"), [(250e3, 0.01), (2e6, 0.001), (1e9, 0.2), (250e3, 0.2), (5e6, 0.2)]
+)
 def test_window_fills_link_without_a_long_queue(rate: float, round_trip: float) -> None:
     """The link sends ``rate`` bytes per second, and its other messages wait behind the chunks."""
-    window, chunk = Window(max_delay=0.025), 4096
+    window, chunk = Window(max_delay=0.025, max_size=MAX_SNAPSHOT_WINDOW), 4096
     arrivals: list[float] = []
     now = link_free_at = longest_wait = 0.0
-    for received in range(2000):
+    for received in range(20_000):
         while (len(arrivals) - received) * chunk < window.size:
             window.on_requested(len(arrivals) * chunk, (len(arrivals) + 1) * chunk, now)
             longest_wait = max(longest_wait, link_free_at - now)
@@ -211,5 +216,29 @@ def test_window_fills_link_without_a_long_queue(rate: float, round_trip: float) 
             arrivals.append(link_free_at + round_trip)
         now = arrivals[received]
         window.on_received((received + 1) * chunk, now)
-    assert longest_wait < 0.1
-    assert 2000 * chunk / now > 0.5 * min(rate, MAX_SNAPSHOT_WINDOW / round_trip)
+    # On a long link that is full, the window grows for one more round trip before the queue shows.
+    assert longest_wait < (0.2 if round_trip > 0.1 and rate < 20e6 else 0.1)
+    assert 20_000 * chunk / now > 0.5 * min(rate, 20e6)
+
+
+@pytest.mark.parametrize(
+    ("version", "round_trip", "kib"),
+    [
+        (PROTOCOL_0_12, 0.001, 512),
+        (PROTOCOL_0_12, 0.2, 4096),
+        (PROTOCOL_0_12, 3, 8192),
+        (PROTOCOL_0_11, 0.2, 512),
+    ],
+)
+async def test_window_limit_follows_round_trip_unless_peer_is_old(
+    version: int, round_trip: float, kib: int
+) -> None:
+    peer, end = Peer(), 1 << 30
+    peer.protocol_version = version
+    snapshot = SnapshotRef(LogId(1, 5, 0), "name", end, bytes(32))
+    started = Download("test", snapshot, peer.remote, BondTable(), itertools.count(1), 0.1)
+    window = started._start_request(peer.bond).window
+    window._requests.clear()
+    window.on_requested(0, end, 0)
+    window.on_received(end, round_trip)
+    assert window.size == kib * 1024
