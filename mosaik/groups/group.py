@@ -81,7 +81,9 @@ class Group(Generic[C, Q, R]):
 
     Several handles may share one running group, and they compare equal. Closing the last one stops
     the group on this node. A handle that is garbage collected counts as closed and emits a
-    `ResourceWarning`. Use a handle on the event loop that joined the group. From another thread or
+    `ResourceWarning`, but its pending calls finish first.
+
+    Use a handle on the event loop that joined the group. From another thread or
     loop, its operations raise `ConfigError`.
     """
 
@@ -171,7 +173,7 @@ class Group(Generic[C, Q, R]):
     def when(self) -> When:
         """Return the conditions that can be awaited, as in ``await group.when().online()``."""
         require_loop(self._loop, self)
-        return When(self._running.state, self._running.node.peer)
+        return When(self._running.state, self._running.node.peer, self)
 
     @overload
     def execute(
@@ -372,7 +374,9 @@ class Group(Generic[C, Q, R]):
         if self._running.has_ended:
             raise self._running.terminated()
         if self._running.closing and self._running.state.draining.value:
-            raise GroupTerminated(f"the group {self.id.short} is being closed on this node")
+            raise GroupTerminated(
+                f"the group {self.id.short} is being closed on this node: {self._running.end_reason}"
+            )
         if not self._open:
             raise GroupTerminated(
                 f"this handle of the group {self.id.short} is closed; use a handle that "
@@ -874,7 +878,7 @@ class Group(Generic[C, Q, R]):
         self._open = False
         self._running.handles.open -= 1
         if self._running.handles.open == 0:
-            await closing.close(self._running)
+            await closing.close(self._running, "its last handle was closed")
 
     async def __aenter__(self) -> Self:
         return self

@@ -232,7 +232,8 @@ class Groups:
             self._acceptor.close()  # Otherwise a member may reconnect during the wait for tasks.
         try:
             await self._spreader.close()
-            await asyncio.gather(*map(closing.close, list(self._active.values())))
+            reason = "its network was closed"
+            await asyncio.gather(*(closing.close(each, reason) for each in self._active.values()))
         finally:
             self._acceptor.close()
         await self._acceptor.wait_closed()

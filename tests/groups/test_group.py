@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -433,6 +434,40 @@ async def test_garbage_collected_handle_warns_and_closes_group(world: World) -> 
     with pytest.warns(ResourceWarning, match="never closed"):
         held.clear()
     await asyncio.wait_for(task, 2)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("call", ["execute", "feed", "query", "online", "reaches"])
+async def test_pending_call_keeps_group_of_dropped_handle_until_it_ends(
+    world: World, call: str
+) -> None:
+    calls: dict[str, Callable[[CounterGroup], Awaitable[object]]] = {
+        "execute": lambda it: it.execute(Counter.Increment(1)),
+        "feed": lambda it: it.feed(Counter.Increment(1)),
+        "query": lambda it: it.query(Counter.Value()),
+        "online": lambda it: it.when().online(),
+        "reaches": lambda it: it.when().committed().reaches(1),
+    }
+    group = join(await world.node(), config=fast(forward_timeout=30, query_timeout=30))
+    running = group._running
+    if call == "query":  # It is refused while the store is being opened.
+        await until(lambda: running.view is not None)
+    pending = calls[call](group)
+    del group
+    await pending
+    await until(running.task.done)
+    assert "garbage collected" in str(running.terminated())
+
+
+async def test_terminated_error_says_what_was_closed(world: World) -> None:
+    node = await world.node()
+    async with join(node) as first:
+        pass
+    second = join(node)
+    await node.groups.close()
+    for group, reason in [(first, "last handle was closed"), (second, "network was closed")]:
+        with pytest.raises(GroupTerminated, match=reason):
+            await group.query(Counter.Value())
 
 
 @pytest.mark.slow

@@ -20,10 +20,11 @@ log = logging.getLogger("mosaik.groups")
 _PROMOTION_HEARTBEATS: Final = 12
 
 
-async def close(running: RunningGroup) -> None:
+async def close(running: RunningGroup, reason: str) -> None:
     """Stop gracefully: drain requests, transfer leadership, end the bonds and close the store."""
     if not running.closing:  # A second transfer would abort the first.
         running.closing = True
+        running.end_reason = reason
         await _close_gracefully(running)
     await running.wait_ended()
 
@@ -36,11 +37,21 @@ def on_handle_dropped(running: RunningGroup) -> None:
 
 
 def close_if_dropped(running: RunningGroup) -> None:
-    """Subtract the dropped handles. If none is left, close the group in the background."""
+    """Subtract the dropped handles. If no handle or call is left, close the group in the background."""
     handles = running.handles
-    handles.subtract_dropped()
-    if handles.open == 0 and not (running.has_ended or running.closing):
+
+    def on_finished(call: asyncio.Future[Any]) -> None:
+        handles.calls.discard(call)
+        close_if_dropped(running)
+
+    if handles.subtract_dropped():
+        # Later requests come from clients and tasks, which must not keep the group running.
+        for call in running.requests.unfinished():
+            handles.calls.add(call)
+            call.add_done_callback(on_finished)
+    if handles.open == 0 and not (handles.calls or running.has_ended or running.closing):
         running.closing = True
+        running.end_reason = "its last handle was garbage collected; keep a reference to it"
         handles.closer = running.task.get_loop().create_task(
             _close_gracefully(running), name="mosaik dropped group"
         )

@@ -163,6 +163,8 @@ class RunningGroup:
         """True once the group has ended or is about to."""
         self.closing = False
         """True once the last handle is being closed. A join now starts a new `RunningGroup`."""
+        self.end_reason = "its task was cancelled, as when the event loop shuts down"
+        """Why the group ends, unless it has failed or the node has left it. `closing` replaces it."""
         self._delete_log = self._log_deleted = False
         self.is_volatile = True
         """False if the log that was opened last survives the process."""
@@ -623,7 +625,7 @@ class RunningGroup:
 
     def terminated(self) -> GroupTerminated:
         """Return a new `GroupTerminated` error whose cause is the error that ended the group, if any."""
-        detail = ": the node left it by leave()" if self._delete_log else ""
+        detail = ": the node left it by leave()" if self._delete_log else f": {self.end_reason}"
         if self.cause is not None:
             detail = f": {self.cause}{self._rescue_outcome}"
         error = GroupTerminated(

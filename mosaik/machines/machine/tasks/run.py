@@ -137,6 +137,6 @@ class ThreadGroup:
             self._loop.call_soon_threadsafe(start)
         while not finished.is_set:
             if self._loop.is_closed():
-                raise GroupTerminated("the group has ended on this node")
+                raise GroupTerminated("the group has ended on this node: its event loop is closed")
             finished.block(_CHECK_INTERVAL)
         return calls[0].result()
