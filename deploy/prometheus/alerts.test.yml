@@ -281,6 +281,54 @@ tests:
               summary: "Tasks pile up in a group on a"
               description: "`mosaik status` says why, and `mosaik task list` shows them."
 
+  - name: MosaikExpiresSoon
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="ticket_expiring",severity="warning"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="ticket_expiring",severity="warning"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikExpiresSoon
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: ticket_expiring, severity: warning}
+            exp_annotations:
+              summary: "A ticket, credential or certificate on a needs renewal"
+              description: "Its status says which, and by when. Check the job that renews it."
+
+  - name: MosaikExpired
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="ticket_expired",severity="critical"}'
+        values: 1+0x100
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="ticket_expired",severity="critical"}'
+        values: 1 0+0x99
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikExpired
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: ticket_expired, severity: critical}
+            exp_annotations:
+              summary: "A ticket, credential or certificate on a has expired"
+              description: "Its status says which. Renew it; the node needs no restart and no recovery."
+
+  - name: MosaikSlowLeaseHolder
+    interval: 15s
+    input_series:
+      - series: 'mosaik_problems{job="mosaik",instance="a",code="lease_withheld",severity="warning"}'
+        values: 1+0x60 0 1+0x40
+      - series: 'mosaik_problems{job="mosaik",instance="b",code="lease_withheld",severity="warning"}'
+        values: 0+0x70 1+0x4 0+0x25
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MosaikSlowLeaseHolder
+        exp_alerts:
+          - exp_labels: {job: mosaik, instance: a, code: lease_withheld, severity: warning}
+            exp_annotations:
+              summary: "a withholds the read lease of a slow member"
+              description: "Its status names the member. Check that member's disk, CPU and network."
+
   - name: MosaikOldKeyInUse
     interval: 15s
     input_series:

@@ -151,6 +151,33 @@ groups:
           summary: "Tasks pile up in a group on {{ $labels.instance }}"
           description: "`mosaik status` says why, and `mosaik task list` shows them."
 
+      - alert: MosaikExpiresSoon
+        expr: mosaik_problems{code=~"ticket_expiring|credential_expiring|certificate_expiring|certificate_not_loaded"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A ticket, credential or certificate on {{ $labels.instance }} needs renewal"
+          description: "Its status says which, and by when. Check the job that renews it."
+
+      - alert: MosaikExpired
+        expr: mosaik_problems{code=~"ticket_expired|certificate_expired|credential_expired"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A ticket, credential or certificate on {{ $labels.instance }} has expired"
+          description: "Its status says which. Renew it; the node needs no restart and no recovery."
+
+      - alert: MosaikSlowLeaseHolder
+        expr: max_over_time(mosaik_problems{code="lease_withheld"}[2m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} withholds the read lease of a slow member"
+          description: "Its status names the member. Check that member's disk, CPU and network."
+
       - alert: MosaikOldKeyInUse
         expr: mosaik_problems{code="old_key_in_use"} > 0
         labels:

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
         AttributeSize,
         Counters,
         EventReport,
+        ExpiryReport,
         GroupReport,
         Histogram,
         LogReport,
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ActivityReport",
     "AttributeSize",
+    "ExpiryReport",
     "Counters",
     "EventReport",
     "Histogram",
@@ -122,6 +124,7 @@ _HOMES = {
     "Counters": "mosaik.groups.status",
     "Credential": "mosaik.groups.credential",
     "EventReport": "mosaik.groups.status",
+    "ExpiryReport": "mosaik.groups.status",
     "Group": "mosaik.groups.group",
     "GroupConfig": "mosaik.groups.config",
     "GroupKey": "mosaik.groups.key",

@@ -11,6 +11,7 @@ sums over all groups. Series with a ``group`` label are exported for a limited n
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
+from math import inf
 from typing import Final
 
 from mosaik.encoding.digest import short
@@ -272,6 +273,16 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
         ],
     )
     yield _gauge(
+        "group_expiry_seconds",
+        "Time until the first end date of this kind on this node.",
+        ("group", "kind"),
+        [
+            ((name, kind), _time_left(each, kind))
+            for name, each in groups
+            for kind in ("ticket", "credential", "certificate")
+        ],
+    )
+    yield _gauge(
         "group_tasks",
         "Tasks of a Machine.",
         ("group", "state"),
@@ -292,6 +303,11 @@ def _group_gauges(groups: Sequence[tuple[str, GroupReport]]) -> Iterator[Metric]
             for direction in ("download", "upload")
         ],
     )
+
+
+def _time_left(group: GroupReport, kind: str) -> float:
+    own = (each for each in group.expiries if each.kind != "ticket" or each.name == group.peer)
+    return min((each.expires_at for each in own if each.kind == kind), default=inf) - group.time
 
 
 def _commands(groups: Sequence[tuple[str, GroupReport]]) -> Metric:

@@ -29,7 +29,9 @@ class OwnTickets:
     ) -> None:
         self._new, self._now = new, now
         self._old = [ticket for ticket in entry.tickets if ticket != new]
-        self._tokens = {t: token for t in (new, *self._old) if (token := _token(t)) is not None}
+        self._tokens = {
+            t: token for t in (new, *self._old) if (token := parse_token(t)) is not None
+        }
         # The tickets that some validator accepts, depends on (now or later), and refuses.
         self._accepted: set[Ticket] = set()
         self._needed: set[Ticket] = set()
@@ -91,8 +93,8 @@ class OwnTickets:
         )
 
 
-def _token(ticket: Ticket) -> tuple[JwtHeader, JwtClaims] | None:
-    """Parse a ticket if it is a JSON Web Token. The node trusts its own tickets and skips verification."""
+def parse_token(ticket: Ticket) -> tuple[JwtHeader, JwtClaims] | None:
+    """Parse a ticket if it is a JSON Web Token. It is not verified."""
     if ticket.class_ != JWT_CLASS:
         return None
     try:

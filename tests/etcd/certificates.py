@@ -31,7 +31,7 @@ class Authority:
         )
         self.file = self.issue(name)
 
-    def issue(self, name: str) -> str:
+    def issue(self, name: str, days: float = 1) -> str:
         is_own = name == self._name
         key, now = (
             self._key if is_own else ec.generate_private_key(ec.SECP256R1()),
@@ -40,7 +40,7 @@ class Authority:
         issuer, subject = (
             x509.Name.from_rfc4514_string(f"CN={each}") for each in (self._name, name)
         )
-        period = now - timedelta(days=1), now + timedelta(days=1)
+        period = now - timedelta(days=1), now + timedelta(days=days)
         certificate = (
             x509.CertificateBuilder(
                 issuer, subject, key.public_key(), x509.random_serial_number(), *period

@@ -57,7 +57,7 @@ async def status(
     Exits with status 1 if the group has no quorum. With --watch, --json prints one line per report.
 
     Use --wait between the restarts of a rolling upgrade. It succeeds once the group reports no problem
-    and every member has caught up. Problems of timers and tasks are shown, but do not count.
+    and every member has caught up. Problems of timers, tasks and coming expiries are shown, but do not count.
     """
     if watch and wait is not None:
         raise click.UsageError("pass either --watch or --wait, not both")
@@ -144,6 +144,7 @@ def _lines(report: GroupReport) -> list[str]:
         f"term {report.term}, commit index {report.commit_index:,}, reported by {report.peer[:10]}",
         *_format_rows(report),
         *_format_tasks(report),
+        *_format_read_leases(report),
         *map(format_sweep, report.sweeps),
         "",
         *format_members(report),
@@ -168,6 +169,14 @@ def _format_rows(report: GroupReport) -> list[str]:
     if file is None:
         return [f"rows: {memory / _MIB:,.1f} MiB in memory"] if memory >= _MIB else []
     return [f"rows: {memory / _MIB:,.1f} MiB in memory, {file / _MIB:,.1f} MiB on disk"]
+
+
+def _format_read_leases(report: GroupReport) -> list[str]:
+    if not (seconds := report.settings.get("read_lease")):
+        return []
+    holders = [each.name or each.peer[:10] for each in report.members if each.read_lease == "held"]
+    held = f", held by {printable(', '.join(holders))}" if holders else ""
+    return [f"read lease: {seconds:g} s{held}"]
 
 
 def _format_tasks(report: GroupReport) -> list[str]:

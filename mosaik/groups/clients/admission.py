@@ -47,6 +47,7 @@ class Pass(NamedTuple):
         if self.caller is None:
             return None
         if time.time() >= self.expires:
+            running.state.expiries.on_expired(self.caller.name, self.expires)
             when = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(self.expires))
             message = f"the credential {self.caller.name!r} expired at {when} UTC. Issue a new one"
             return PermissionDenied(message, "expired")

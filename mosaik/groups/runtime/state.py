@@ -17,6 +17,7 @@ from mosaik.groups.bonds.bond import Bond, BondTable
 from mosaik.groups.bonds.interface import BondTermination
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.activity import Activity, IndexTimer
+from mosaik.groups.runtime.expiries import Expiries
 from mosaik.primitives.ids import PeerId
 from mosaik.primitives.membership import Configuration, Replica
 from mosaik.primitives.position import Cursor, Index
@@ -91,6 +92,7 @@ class GroupState:
         self.last_view: View | None = None
         self.write_blocker = ""
         self.clients: dict[object, tuple[str, int]] = {}
+        self.expiries: Final = Expiries()
 
     def end(self, error: Callable[[], GroupTerminated]) -> None:
         """Fail all waiters, because the group has ended."""

@@ -12,6 +12,7 @@ from mosaik.groups.runtime.activity import ActivityReport as ActivityReport
 from mosaik.groups.runtime.activity import Counters as Counters
 from mosaik.groups.runtime.activity import EventReport as EventReport
 from mosaik.groups.runtime.activity import Histogram as Histogram
+from mosaik.groups.runtime.expiries import ExpiryReport as ExpiryReport
 from mosaik.groups.status.build import build_report as build_report
 from mosaik.groups.status.build import inspect_group as inspect_group
 from mosaik.groups.status.build import snapshot_report as snapshot_report

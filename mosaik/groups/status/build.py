@@ -9,11 +9,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from mosaik._system import clocks
 from mosaik._version import __version__
 from mosaik.consensus import View
 from mosaik.groups.bonds.wire import MAX_STATUS_MEMBERS, StatusReply
 from mosaik.groups.config import SETTINGS
 from mosaik.groups.key import GroupKey
+from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.tasks import task_health
 from mosaik.groups.runtime.timers import list_sweeps
@@ -33,6 +35,8 @@ from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import PeerEntry
 from mosaik.state_machine.protocol.state_machine import StateSize, internals_of
 
+#: The most other members whose tickets a report validates. Each also reports its own.
+_MAX_TICKETS: Final = 16
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(
     term=0,
@@ -123,6 +127,7 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
         idempotency_keys=running.host.count_keys(),
         tasks=None if tasks is None else tasks.counts,
         sweeps=tuple(sweeps),
+        expiries=_expiries(running, view),
         events=tuple(running.activity.events),
         activity=running.activity.report(),
     )
@@ -131,6 +136,21 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
         unnamed = problem("schema_failed", cause=f"the upgrade has failed: {WITHHELD}")
         problems = tuple(unnamed if each.code == unnamed.code else each for each in problems)
     return replace(report, problems=problems)
+
+
+def _expiries(running: RunningGroup, view: View) -> tuple[ExpiryReport, ...]:
+    node, watched, now = running.node, running.state.expiries, time.time()
+    found = sorted(watched.credentials(now), key=lambda each: each.expires_at)[:100]
+    found += watched.certificates().expiries
+    if validators := running.config.auth:
+        # The last known ticket of a node that is down expires too, but is not why it is missing.
+        alive = {*node.neighbours(), *(bond.remote for bond in running.bonds)}
+        peers = (PeerId.from_bytes(each.replica.peer) for each in view.configuration.members)
+        others = islice((node.entry_of(peer) for peer in peers if peer in alive), _MAX_TICKETS)
+        for signed in (node.entry(), *others):
+            if signed is not None and (ticket := watched.ticket(validators, signed.entry, now)):
+                found.append(ticket)
+    return tuple(sorted(found, key=lambda each: each.expires_at))
 
 
 def _count_clients(running: RunningGroup, before: float) -> dict[str, int]:
@@ -222,6 +242,8 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
     commit_index = running.state.commit_index
     if (from_leader := _leader_reply(running, view)) is not None:
         matches, commit_index = dict(from_leader.match_indices), from_leader.commit_index
+    core = running.port.core
+    leases = core.read_leases(clocks.lease_time()) if core is not None else {}
     reports: list[MemberReport] = []
     for member in view.configuration.members:
         peer = member.replica.peer
@@ -244,6 +266,7 @@ def _member_reports(running: RunningGroup, view: View) -> tuple[MemberReport, ..
                 addresses=entry.addresses if entry else (),
                 version=__version__ if is_self else statuses.release(peer),
                 match_index=match_index,
+                read_lease=leases.get(peer),
                 lag=None if match_index is None else max(0, commit_index - match_index),
                 applied=applier.applied if is_self else reply.applied if reply else None,
                 key=key.fingerprint.hex() if (key := proven_key(running, peer)) else None,

@@ -4,6 +4,7 @@ A cause hides its consequences. A node whose store is closed knows no leader, fo
 the store is reported. No message quotes an error, because its text may contain application data.
 """
 
+import time
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final
@@ -14,6 +15,7 @@ from mosaik._system.memory import memory_limit
 from mosaik.consensus import View
 from mosaik.encoding.digest import short
 from mosaik.groups.bonds.bootstrap_guard import format_some
+from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log.io import slow_write_timeout
 from mosaik.groups.runtime.machine.sweep_reports import describe_stop
@@ -24,6 +26,11 @@ from mosaik.storage.snapshots.stalls import STALL_TIMEOUT
 
 _RECONNECT: Final = "Start it or repair the network."
 _RESET: Final = "Stop the node, run `mosaik log reset`, and start it again as a new member."
+_RENEW_TICKET: Final = (
+    "Write a new ticket to that node's ticket_file and send SIGHUP, or call add_ticket()."
+)
+_RENEW_CREDENTIAL: Final = "Give the client a new one from `mosaik key issue`."
+_RENEW_CERTIFICATE: Final = "Replace the files. The node loads them within seconds."
 _MORE_KEYS: Final = (
     "Raise max_idempotency_keys or shorten idempotency_period with `mosaik reconfigure`."
 )
@@ -45,9 +52,19 @@ _PAUSE_REASONS: Final = {
 
 #: A member that reports only these is not unhealthy, which would hold up a rolling restart.
 _CURED_BY_DEPLOY: Final = ("code_changed", "task_hung", "task_delays_node")
+#: Nor is one that reports these, which concern only its clients.
+_RENEWALS: Final = (
+    "credential_expiring",
+    "credential_expired",
+    "certificate_expiring",
+    "certificate_expired",
+    "certificate_not_loaded",
+)
+#: What follows when a member is refused for its ticket.
+_AFTER_EXPIRY: Final = ("no_quorum", "no_leader", "quorum_at_risk", "not_bootstrapped")
 
-#: The part of `CATALOG` that is about timers, tasks, code and settings. None is a reason to put off a
-#: restart, which may deploy the fix.
+#: The part of `CATALOG` that is about timers, tasks, code, settings and renewals. None is a reason to put
+#: off a restart, which may deploy the fix.
 BACKGROUND_PROBLEMS: Final = {
     "timer_failed": (
         "warning",
@@ -127,6 +144,43 @@ BACKGROUND_PROBLEMS: Final = {
         "The tasks take {size:,} bytes. From {limit:,}, a command that enqueues one fails.",
         "See why they pile up with `mosaik task list`, and release, retry or cancel them.",
     ),
+    "ticket_expiring": ("warning", "The ticket of {name} expires at {when}.", _RENEW_TICKET),
+    "credential_expiring": (
+        "warning",
+        "The credential {name!r} of a connected client expires at {when}.",
+        _RENEW_CREDENTIAL,
+    ),
+    "credential_expired": (
+        "warning",
+        "A client was refused, because its credential {name!r} expired at {when}.",
+        _RENEW_CREDENTIAL,
+    ),
+    "certificate_expiring": (
+        "warning",
+        "A certificate in [etcd] {name} expires at {when}.",
+        _RENEW_CERTIFICATE,
+    ),
+    "certificate_expired": (
+        "critical",
+        "A certificate in [etcd] {name} expired at {when}, so etcd clients cannot connect.",
+        _RENEW_CERTIFICATE,
+    ),
+    "certificate_not_loaded": (
+        "warning",
+        "The TLS files of the etcd port have changed and are unusable, so it keeps the previous ones.",
+        "Correct the files before you restart the node. Its log has the error.",
+    ),
+    "member_needs_renewal": (
+        "warning",
+        "The member {member} reports: {problems}.",
+        "Its own status says what to renew, and by when.",
+    ),
+    "lease_withheld": (
+        "warning",
+        "The {role} {member} kept delaying commits, so it gets no read lease and its strong queries ask "
+        "the leader.",
+        "Check its disk, its CPU and the network, or use weak queries there. It is tried again every minute.",
+    ),
     "state_large": (
         "warning",
         "The rows take about {size:,} MiB, of the {limit:,} MiB of memory that this process may use.",
@@ -183,6 +237,16 @@ CATALOG: Final = {
         "The state of {member} differs from this node's at index {index}.",
         "Find the cause, such as a StateMachine that is not deterministic. Then replace the members that "
         "differ from the majority.",
+    ),
+    "ticket_expired": (
+        "critical",
+        "The ticket of {name} expired at {when}, so the other members refuse it.",
+        _RENEW_TICKET,
+    ),
+    "member_ticket_expired": (
+        "warning",
+        "The ticket of {name} expired at {when}, so this node refuses it.",
+        _RENEW_TICKET,
     ),
     "not_bootstrapped": (
         "critical",
@@ -384,7 +448,56 @@ def find_problems(
     if any(each.code == "cannot_catch_up" for each in found) or running.state.fenced.value:
         # Waiting is then no remedy.
         found = [each for each in found if each.code != "catching_up"]
+    if not report.ended:
+        found = _with_tickets(found, report)
     return tuple(sorted(found, key=lambda each: each.severity != "critical"))
+
+
+def _with_tickets(found: list[Problem], report: GroupReport) -> list[Problem]:
+    """Add the problems of tickets. An expired one replaces the remedies of what it causes."""
+    tickets: list[Problem] = []
+    for each in report.expiries:
+        if each.kind != "ticket" or report.time < each.warns_at:
+            continue
+        peer = None if each.name == report.peer else each.name
+        code = "member_ticket_expired" if peer else "ticket_expired"
+        if report.time < each.expires_at:
+            code = "ticket_expiring"
+        name = f"the member {short(bytes.fromhex(peer))}" if peer else "this node"
+        tickets.append(problem(code, peer, name=name, when=_format_end(each)))
+    expired = {each.peer for each in tickets if each.code != "ticket_expiring"}
+    is_own = None in expired
+    costs_votes = is_own or any(
+        each.role == "voter" and each.peer in expired for each in report.members
+    )
+    remedy = "Renew the expired tickets."
+    return tickets + [
+        replace(each, remedy=remedy) if costs_votes and each.code in _AFTER_EXPIRY else each
+        for each in found
+        if not (each.code == "member_unreachable" and (is_own or each.peer in expired))
+    ]
+
+
+def _renewal_problems(running: RunningGroup) -> Iterator[Problem]:
+    """Yield the problems of certificates and credentials, each for the earliest that has it."""
+    watched, now = running.state.expiries, time.time()
+    certificates = watched.certificates()
+    if certificates.has_bad_files:
+        yield problem("certificate_not_loaded")
+    due = [
+        each for each in (*certificates.expiries, *watched.credentials(now)) if now >= each.warns_at
+    ]
+    earliest: dict[str, ExpiryReport] = {}
+    for each in sorted(due, key=lambda each: each.expires_at):
+        earliest.setdefault(
+            f"{each.kind}_{'expiring' if now < each.expires_at else 'expired'}", each
+        )
+    for code, each in earliest.items():
+        yield problem(code, name=each.name, when=_format_end(each))
+
+
+def _format_end(expiry: ExpiryReport) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(expiry.expires_at))
 
 
 def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
@@ -437,6 +550,7 @@ def own_problems(running: RunningGroup, view: View) -> Iterator[Problem]:
     if running.state.has_outdated_code:
         yield problem("code_changed", member="this node")
     yield from _upgrade_problems(running, view)
+    yield from _renewal_problems(running)
     if delay := running.port.sharer.delay:
         code = "loop_delayed" if delay.cause == "callbacks" else "threads_delayed"
         yield problem(code, ms=delay.seconds * 1000)
@@ -594,11 +708,17 @@ def _member_problems(
         yield problem("code_changed", peer, member=name)
     if member.bonded and not {"task_hung", "task_delays_node"}.isdisjoint(reported):
         yield problem("member_task_slow", peer, member=name)
+    if member.bonded and (due := [code for code in reported if code in _RENEWALS]):
+        yield problem(
+            "member_needs_renewal", peer, member=name, problems=", ".join(due).replace("_", " ")
+        )
+    if member.bonded and member.read_lease == "withheld":
+        yield problem("lease_withheld", peer, role=member.role, member=name)
     if not member.bonded:
         found = problem("member_unreachable", peer, role=member.role, member=name, short=brief)
         # Without a quorum, no member can be removed.
         yield found if report.has_quorum else replace(found, remedy=_RECONNECT)
-    elif codes := [code for code in reported if code not in _CURED_BY_DEPLOY]:
+    elif codes := [code for code in reported if code not in (*_CURED_BY_DEPLOY, *_RENEWALS)]:
         problems = ", ".join(codes).replace("_", " ")
         yield problem("member_unhealthy", peer, role=member.role, member=name, problems=problems)
     elif member.lag and (member.match_index or 0) < running.state.commit_history.old_index():

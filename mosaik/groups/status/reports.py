@@ -6,6 +6,7 @@ from typing import Literal
 import msgspec
 
 from mosaik.groups.runtime.activity import ActivityReport, EventReport
+from mosaik.groups.runtime.expiries import ExpiryReport
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 from mosaik.groups.runtime.machine.task_reports import TaskCounts
 
@@ -47,6 +48,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
         match_index: The highest index that the leader knows to be durable on it, or None if unknown.
         lag: The number of committed entries that it lacks, or None if unknown.
         applied: The index of the last entry that it has applied, or None if it has not said.
+        read_lease: ``"held"``, ``"withheld"`` because it has delayed commits, or None. Only the leader
+            knows that of other members.
         key: The fingerprint, in hex, of the newest group key that it has proved to this node, or None
             if it is not connected.
     """
@@ -66,6 +69,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     lag: int | None = None
     applied: int | None = None
     key: str | None = None
+    read_lease: str | None = None
 
 
 class LogReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -210,6 +214,8 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
         idempotency_keys: The number of idempotency keys that the group remembers. ``settings`` has the limit.
         tasks: The tasks of a `Machine`. None if it uses none, and while its state cannot be read.
         sweeps: Up to 100 index builds, backfills and other work on all rows of a `Machine`.
+        expiries: The end dates of the members' tickets, of up to 100 credentials of this node's clients, and
+            of its etcd port's certificates, the earliest first.
         events: The newest events, oldest first.
         activity: Cumulative counters and latencies.
         problems: What is wrong, the critical problems first. Empty if the group is healthy.
@@ -265,3 +271,4 @@ class GroupReport(msgspec.Struct, frozen=True, kw_only=True):
     sweeps: tuple[SweepReport, ...] = ()
     row_memory_bytes: int | None = None
     row_file_bytes: int | None = None
+    expiries: tuple[ExpiryReport, ...] = ()

@@ -13,6 +13,8 @@ import pytest
 from mosaik import ConsensusConfig
 from mosaik._system import clocks
 from mosaik.admin.restore import kept_settings
+from mosaik.cli.cluster.status import _lines
+from mosaik.consensus.raft import lease
 from mosaik.errors import ConfigError, QueryOffline
 from mosaik.groups.bonds.quiescence import Quiescence
 from mosaik.groups.results import Pending
@@ -55,6 +57,43 @@ def test_regular_queries_are_local_calls_on_every_member_after_the_first(cluster
         assert [query(cluster, node).result() for node in cluster.nodes] == [1, 1, 1]
     cluster.run_for(2 * LEASE)
     assert not any(query(cluster, node).done() for node in cluster.nodes)
+
+
+def write_beside_reader(cluster: Cluster, reader: SimNode, count: int) -> list[float]:
+    """Return the seconds of each command. The query that follows each must see it."""
+    seconds: list[float] = []
+    for _ in range(count):
+        began = cluster.now
+        written = cluster.execute(cluster.leader, Counter.Increment(1))
+        seconds.append(cluster.now - began)
+        assert value(cluster, reader) == written
+    return seconds
+
+
+def test_holder_that_keeps_delaying_commits_has_no_lease_until_it_recovers(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lease, "WITHHOLD_SECONDS", 5.0)
+    slow, leader = cluster.followers[0], cluster.leader
+    normal, slow.disk.commit_seconds = slow.disk.commit_seconds, (0.1, 0.1)
+    seconds = write_beside_reader(cluster, slow, 20)
+    assert max(seconds[-5:]) < 0.1 <= min(seconds[1:5])
+    [problem] = cluster.run(leader, cluster.group(leader).inspect()).problems
+    assert problem.code == "lease_withheld"
+    slow.disk.commit_seconds = normal
+    cluster.run_for(5)
+    write_beside_reader(cluster, slow, 10)
+    report = cluster.run(leader, cluster.group(leader).inspect())
+    assert [each.peer for each in report.members if each.read_lease == "held"] == [problem.peer]
+    assert "read lease: 0.5 s, held by " in "".join(_lines(report))
+
+
+def test_holder_that_stalls_now_and_then_keeps_its_lease(cluster: Cluster) -> None:
+    node = cluster.followers[0]
+    for seconds in [node.disk.commit_seconds, (0.1, 0.1), node.disk.commit_seconds] * 12:
+        node.disk.commit_seconds = seconds
+        write_beside_reader(cluster, node, 1)
+    assert query(cluster, node).done()
 
 
 def test_group_becomes_quiescent_between_leases(cluster: Cluster) -> None:
