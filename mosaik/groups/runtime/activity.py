@@ -206,9 +206,8 @@ class CommandCounts:
     ) -> None:
         """Do `record` with the name and the outcome of each command. None stands for no command."""
         start = self._advance(first, times_ms, len(outcomes))
-        new = outcomes[start:]
-        for each in filter(None, dict.fromkeys(new)):  # Building a `Counter` takes longer.
-            self._count(*each, new.count(each))
+        for (name, outcome), number in Counter(filter(None, outcomes[start:])).items():
+            self._count(name, outcome, number)
 
     def _advance(self, first: int, times_ms: list[int], count: int) -> int:
         """Mark entries as counted, and return how many of them were before."""
