@@ -1,5 +1,6 @@
 """When the leader waits for the commands of other members."""
 
+from itertools import cycle, islice
 from math import inf
 
 import pytest
@@ -48,3 +49,29 @@ def test_callers_that_never_return_in_time_cost_under_one_percent() -> None:
         else:
             gathering.expect(2, inf, now_ms / 1000)
     assert 0 < waited_ms < 200
+
+
+def share_of_time_waited(delays: list[float]) -> float:
+    """Run rounds in which the second of two callers is late by these numbers of commits, in turn."""
+    commit = 0.001
+    gathering = expecting(2, commit)
+    now = waited = 0.0
+    for delay in islice(cycle(delays), 5000):
+        if gathering.must_wait(1, now):
+            arrival = now + delay * commit
+            end = min(arrival, gathering.until)
+            waited += end - now
+            now = end
+            assert not gathering.must_wait(2 if now == arrival else 1, now)
+        gathering.expect(2, commit, now)
+        now += commit
+    return waited / now
+
+
+@pytest.mark.parametrize("delay", [1.5, 2.0, 2.9])
+def test_caller_that_always_pauses_does_not_set_the_pace(delay: float) -> None:
+    assert share_of_time_waited([delay]) < 0.02
+
+
+def test_caller_that_is_late_now_and_then_is_always_awaited() -> None:
+    assert share_of_time_waited([0.1, 0.1, 0.1, 0.2, 2.5]) == pytest.approx(3 / 8)

@@ -8,12 +8,15 @@ callers then get their results together, and return together.
 A lone caller overlaps with nobody, and never waits. Nor does a queue with one command for each voter.
 A wait that expires shows that the callers are distant, busy or independent of their results. The leader
 then stops waiting, for twice as long each time.
+
+Waits that succeed can cost too: a caller that pauses between its commands would set the pace of all others.
+So the waits have a budget, which limits their average to the duration of one commit.
 """
 
 from math import inf
 from typing import Final
 
-#: The longest wait: in seconds, and in durations of a commit, which a distant member exceeds.
+#: The largest budget: in seconds, and in durations of a commit, which a distant member exceeds.
 MAX_WAIT: Final = 0.005
 _MAX_WAIT_COMMITS: Final = 3
 #: The seconds after a proposal for which its callers are expected back.
@@ -31,7 +34,8 @@ class Gathering:
     def __init__(self) -> None:
         #: When the current wait ends, or minus infinity.
         self.until = -inf
-        self._wait = 0.0
+        #: The seconds that the next wait may take. It starts full, because callers must first fall into step.
+        self._budget = MAX_WAIT
         self._expected = 0
         self._expected_until = -inf
         self._rest = MIN_REST
@@ -41,18 +45,21 @@ class Gathering:
         """Note how many commands overlap, now that a forwarded one is proposed."""
         if now >= self._resting_until:
             self._expected = commands
-            self._wait = min(_MAX_WAIT_COMMITS * commit_seconds, MAX_WAIT)
+            limit = min(_MAX_WAIT_COMMITS * commit_seconds, MAX_WAIT)
+            self._budget = min(self._budget + commit_seconds, limit)
             self._expected_until = now + EXPECTED_FOR
 
     def must_wait(self, queued: int, now: float) -> bool:
         is_short = 0 < queued < self._expected
         if self.until == -inf:
             if is_short and now < self._expected_until:
-                self.until = now + self._wait
+                self.until = now + self._budget
         elif not is_short:
+            self._budget = max(self.until - now, 0.0)
             self.until = -inf
             self._rest = max(self._rest * _RECOVERY, MIN_REST)
         elif now >= self.until:
+            self._budget = MAX_WAIT
             self.until = self._expected_until = -inf
             self._resting_until = now + self._rest
             self._rest = min(2 * self._rest, MAX_REST)
