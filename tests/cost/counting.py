@@ -212,7 +212,10 @@ async def _count(members: list[Member], operation: Operation) -> dict[str, float
 async def _count_all() -> dict[str, dict[str, float]]:
     async with AsyncExitStack() as stack:
         members = await _start(stack, Path(stack.enter_context(tempfile.TemporaryDirectory())))
-        return {name: await _count(members, each) for name, each in OPERATIONS.items()}
+        counts = {name: await _count(members, each) for name, each in OPERATIONS.items()}
+        # One caller on a follower, which shares its rounds with nobody.
+        counts["lone write"] = await _count(members[-1:], OPERATIONS["write"])
+        return counts
 
 
 def main() -> None:

@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 #: The output of ``python -m tests.cost.counting``.
-RECORDED: Final = {"write": 626, "strong read": 234, "record update": 585}
+RECORDED: Final = {"write": 626, "strong read": 234, "record update": 585, "lone write": 1205}
 TOLERANCE: Final = 0.05
 
 
