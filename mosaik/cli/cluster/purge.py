@@ -79,6 +79,8 @@ def _format(report: PurgeReport) -> list[str]:
         peers = ", ".join(peer[:10] for peer in report.outstanding)
         lines.append(f"the purge at index {report.index:,} is NOT complete; outstanding: {peers}")
         lines.append("they go on by themselves once they can; check with `mosaik purge --status`")
+        if any(each.state == "removed" for each in members):
+            lines.append("if a removed member will not return, delete its files and purge again")
     else:
         lines.append(f"every member has erased what was deleted before index {report.index:,}")
     lines += ["", "a purge does not reach:"]

@@ -15,9 +15,10 @@ from mosaik.primitives.membership import Replica
 
 
 class Begin(Struct, frozen=True, array_like=True, tag=0):
-    """Begin a purge, which supersedes any earlier one. ``remains`` is what the state itself still holds."""
+    """Begin a purge, which supersedes any earlier one. ``remains`` is what it is known not to reach."""
 
     remains: tuple[str, ...] = ()
+    members: tuple[Replica, ...] = ()
 
 
 class Claim(Struct, frozen=True, array_like=True, tag=1):
@@ -48,12 +49,16 @@ step_codec: Final[Codec[PurgeStep]] = PlainCodec(PurgeStep)
 
 
 class PurgeRecord(Struct, frozen=True, array_like=True, tag=4):
-    """The purge that began at ``index``, which is 0 if there has been none. ``holder`` has the turn."""
+    """The purge that began at ``index``, which is 0 if there has been none. ``holder`` has the turn.
+
+    ``unfinished`` are the members at its beginning that are not done. A removal does not erase their files.
+    """
 
     index: int = 0
     remains: tuple[str, ...] = ()
     holder: Replica | None = None
     outcomes: tuple[TurnOutcome, ...] = ()
+    unfinished: tuple[Replica, ...] = ()
 
     def outcome_of(self, replica: Replica) -> TurnOutcome | None:
         return next((each for each in self.outcomes if each.replica == replica), None)
@@ -61,12 +66,14 @@ class PurgeRecord(Struct, frozen=True, array_like=True, tag=4):
     def after(self, step: PurgeStep, index: int) -> PurgeRecord:
         """Return the record after the step in the entry at ``index``."""
         if isinstance(step, Begin):
-            return PurgeRecord(index, step.remains, self.holder)
+            return PurgeRecord(index, step.remains, self.holder, unfinished=step.members)
         if isinstance(step, Claim):
             return replace(self, holder=step.replica) if self.holder == step.holder else self
-        replica, outcomes = step.outcome.replica, self.outcomes
+        replica, outcomes, unfinished = step.outcome.replica, self.outcomes, self.unfinished
         if step.index == self.index:
             others = [each for each in outcomes if each.replica not in (replica, *step.gone)]
             outcomes = (*others, step.outcome)
+            if not step.outcome.error:
+                unfinished = tuple(each for each in unfinished if each.peer != replica.peer)
         holder = None if self.holder == replica else self.holder
-        return replace(self, holder=holder, outcomes=outcomes)
+        return replace(self, holder=holder, outcomes=outcomes, unfinished=unfinished)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline, VersionNotInForce
 from mosaik.groups.bonds.versions import PROTOCOL_0_12
@@ -35,8 +36,8 @@ class MemberPurgeReport(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         peer: Its peer id in hex.
         name: Its name, or an empty string.
-        state: ``"done"``, ``"working"``, ``"waiting"`` for its turn, ``"unavailable"`` or ``"failed"``.
-            A member in one of the last two goes on by itself once it can.
+        state: ``"done"``, ``"working"``, ``"waiting"`` for its turn, ``"unavailable"``, ``"removed"`` or
+            ``"failed"``. A member in one of the last three goes on by itself once it can.
         error: Why it has failed, or an empty string.
         remains: The places that it found and did not erase, in words.
     """
@@ -53,7 +54,7 @@ class PurgeReport(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         index: The log index at which it began, or 0 if the group has never been purged.
-        members: The current members.
+        members: The current members, and those that were removed before they were done.
         outstanding: The peer ids of those that are not done, in hex.
         remains: What else may hold deleted values, in words.
         has_quorum: False if too few voters are available for the purge to go on.
@@ -89,12 +90,19 @@ async def begin_purge(running: RunningGroup) -> int:
             "auto_upgrade = false, run `mosaik upgrade`"
         )
     held = {"deletion": "retired values", "backfill": "the keys of deleted rows"}
-    remains = limit_texts(
+    remains = [
         f"{held[each.kind]}, because {describe_sweep(each)} had not ended; purge again after it"
         for each in list_sweeps(running)
         if each.kind in held
-    )
-    return int(await running.requests.log_purge_step(Begin(remains)))
+    ]
+    configuration = running.state.configuration.value
+    remains += [
+        f"the files of {entry.label}, which was no member when the purge began"
+        for entry in running.mesh.statuses.last_entries()
+        if configuration.of_peer(entry.peer) is None
+    ]
+    members = tuple(each.replica for each in configuration.members)
+    return int(await running.requests.log_purge_step(Begin(limit_texts(remains), members)))
 
 
 async def report_purge(running: RunningGroup) -> PurgeReport:
@@ -110,6 +118,11 @@ async def report_purge(running: RunningGroup) -> PurgeReport:
         raise Offline("this node has not joined the group yet; try again shortly")
     configuration = view.configuration
     members = tuple(_report_member(running, each.replica) for each in configuration.members)
+    members += tuple(
+        replace(_report_member(running, each), state="removed")
+        for each in purger.record.unfinished
+        if configuration.of_peer(each.peer) is None
+    )
     return PurgeReport(
         index=purger.record.index,
         members=members,

@@ -23,6 +23,7 @@ from mosaik.groups.runtime.machine.purge_record import (
 from mosaik.groups.runtime.machine.session_table import SessionTable
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.purge.member import Purger
+from mosaik.groups.runtime.purge.progress import report_purge
 from mosaik.groups.runtime.snapshots.row_files import RowFiles
 from mosaik.machines import Counter, KeyValue
 from mosaik.machines.key_value.ranges import Range
@@ -144,6 +145,22 @@ async def test_learner_that_was_removed_before_purge_erases_value_on_return(node
     await nodes.start("sqlite")
     await until(lambda: len(group._running.purger.record.outcomes) == 2, 60)
     assert not holders(nodes.directory)
+
+
+@pytest.mark.slow
+async def test_learner_that_is_removed_before_its_turn_stays_outstanding(nodes: Nodes) -> None:
+    nodes.settings = {"max_voters": 1}
+    group = await nodes.start("lmdb")
+    await nodes.start("sqlite")
+    await nodes.store_and_delete()
+    peer = nodes.groups["sqlite"]._running.node.peer
+    await nodes.stop("sqlite")
+    assert (await group.purge()).outstanding == (peer.hex(),)
+    await group.remove(peer)
+    assert (await report_purge(group._running)).outstanding == (peer.hex(),)
+    report = await group.purge()
+    assert not report.outstanding
+    assert peer.short in report.remains[0]
 
 
 BUGS = {
