@@ -8,6 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
+from mosaik.errors import Offline
+from mosaik.groups.clients.operations import _require_quorum
 from mosaik.groups.runtime.expiries import Expiries
 from mosaik.groups.status import build_report
 from mosaik.machines import NoOp
@@ -66,6 +68,14 @@ async def test_ticket_is_announced_and_then_named_as_the_only_cause(
             assert code in found
             assert "member_unreachable" not in found
             assert found["no_quorum"] == "Renew the expired tickets."
+            with pytest.raises(Offline, match="Renew the expired tickets of"):
+                _require_quorum(groups[number]._running)
+        for group in groups[:2]:
+            await group.when().quorum_lost()
+            events = build_report(group._running).events
+            lost = [each.message for each in events if each.message.startswith("quorum lost")]
+            assert "Renew the expired tickets of" in lost[-1]
+            assert "recover" not in lost[-1]
         issue(nodes[0], 1000)
         assert "ticket_expired" not in remedies(0)
 

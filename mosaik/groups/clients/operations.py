@@ -365,10 +365,11 @@ def _require_quorum(running: RunningGroup) -> None:
         running, [voter.peer for voter in current_configuration(running).voters]
     )
     if missing:
-        raise Offline(
-            f"the group has no quorum: {missing}. Restore them; if their data is lost, use "
-            "`mosaik recover`"
+        remedy = (
+            running.state.expiries.quorum_remedy(current_configuration(running))
+            or "Restore them; if their data is lost, use `mosaik recover`"
         )
+        raise Offline(f"the group has no quorum: {missing}. {remedy}")
     if leader is None or not is_connected(running, leader):
         raise Offline("the group has no leader; `mosaik status` shows why")
 

@@ -8,12 +8,19 @@ node first saw the end date. All times are seconds since 1970.
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import islice
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
+from mosaik.encoding.digest import short
 from mosaik.errors import InvalidTicket
+from mosaik.groups._host import HostNode
+from mosaik.groups.bonds.bond import Bonds
+from mosaik.primitives.ids import PeerId
+from mosaik.primitives.membership import Configuration, Role
 from mosaik.primitives.peer import PeerEntry
 from mosaik.primitives.ticket import Ticket
 from mosaik.tickets.refresh import parse_token
@@ -30,6 +37,8 @@ _REFUSAL_MEMORY: Final = 600.0
 _RETRY_INTERVAL: Final = 60.0
 #: The most items in each table. Names and tickets are limited in size.
 _MAX_REMEMBERED: Final = 256
+#: The most other members whose tickets are validated. Each also reports its own.
+_MAX_TICKETS: Final = 16
 
 
 class ExpiryReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,6 +75,7 @@ class Expiries:
 
     def __init__(self) -> None:
         self.certificates: Callable[[], CertificateStatus] = CertificateStatus
+        self._watched: tuple[HostNode, Bonds, Sequence[TicketValidator]] | None = None
         self._started_at = time.time()
         self._connected: dict[object, ExpiryReport] = {}
         self._first_seen: dict[tuple[str, float], float] = {}
@@ -95,6 +105,33 @@ class Expiries:
             if now < refused_at + _REFUSAL_MEMORY:
                 found[name, end] = expiry("credential", name, end, end)
         return list(found.values())
+
+    def watch_tickets(
+        self, node: HostNode, bonds: Bonds, validators: Sequence[TicketValidator]
+    ) -> None:
+        self._watched = (node, bonds, validators) if validators else None
+
+    def tickets(self, configuration: Configuration) -> list[ExpiryReport]:
+        """Return the end dates of the tickets of this node and of the members that are running."""
+        if self._watched is None:
+            return []
+        node, bonds, validators = self._watched
+        # The last known ticket of a node that is down expires too, but is not why it is missing.
+        alive = {*node.neighbours(), *(bond.remote for bond in bonds)}
+        peers = (PeerId.from_bytes(each.replica.peer) for each in configuration.members)
+        others = islice((node.entry_of(peer) for peer in peers if peer in alive), _MAX_TICKETS)
+        entries = (each.entry for each in (node.entry(), *others) if each is not None)
+        return [found for each in entries if (found := self.ticket(validators, each, time.time()))]
+
+    def quorum_remedy(self, configuration: Configuration) -> str:
+        """Return the remedy for a lost quorum if this node's or a voter's ticket has expired, or else ""."""
+        voters = tuple(each for each in configuration.members if each.role is Role.VOTER)
+        expired = ", ".join(
+            short(bytes.fromhex(each.name))
+            for each in self.tickets(replace(configuration, members=voters))
+            if each.expires_at <= time.time()
+        )
+        return f"Renew the expired tickets of {expired}" if expired else ""
 
     def ticket(
         self, validators: Sequence[TicketValidator], entry: PeerEntry, now: float

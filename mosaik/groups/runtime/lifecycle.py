@@ -191,6 +191,7 @@ class RunningGroup:
         port = self.port = CorePort(node.peer, config, self.state, self._on_fatal)
         port.node_label = lambda: node.entry().entry.label
         self.bonds, self.activity = port.bonds, port.activity
+        self.state.expiries.watch_tickets(node, self.bonds, config.auth)
         self.retired_keys = RetiredKeys(config, node.data_dir, self.activity)
         self.host = MachineHost(port, machine)
         self.requests = Requests(port, self.host)

@@ -274,6 +274,9 @@ class StatePublisher:
             name, message = "joining", event.detail
         elif kind is EventKind.BOOTSTRAPPED:
             message = f"bootstrapped cluster {short(bytes.fromhex(event.detail))}"
+        elif kind is EventKind.QUORUM_LOST:  # The core knows no tickets, and may advise a recovery.
+            remedy = self._state.expiries.quorum_remedy(self._state.configuration.value)
+            message = f"{kind}. {remedy}" if remedy else message
         self._activity.record(name, message, _LEVELS.get(kind, logging.INFO))
         if kind is EventKind.QUORUM_LOST:
             self._state.quorum_lost.set(True)

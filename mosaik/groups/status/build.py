@@ -35,8 +35,6 @@ from mosaik.primitives.membership import Configuration
 from mosaik.primitives.peer import PeerEntry
 from mosaik.state_machine.protocol.state_machine import StateSize, internals_of
 
-#: The most other members whose tickets a report validates. Each also reports its own.
-_MAX_TICKETS: Final = 16
 #: The view of a node that has not opened its store yet.
 _NO_VIEW: Final = View(
     term=0,
@@ -139,17 +137,10 @@ def build_report(running: RunningGroup, *, is_public: bool = False) -> GroupRepo
 
 
 def _expiries(running: RunningGroup, view: View) -> tuple[ExpiryReport, ...]:
-    node, watched, now = running.node, running.state.expiries, time.time()
+    watched, now = running.state.expiries, time.time()
     found = sorted(watched.credentials(now), key=lambda each: each.expires_at)[:100]
     found += watched.certificates().expiries
-    if validators := running.config.auth:
-        # The last known ticket of a node that is down expires too, but is not why it is missing.
-        alive = {*node.neighbours(), *(bond.remote for bond in running.bonds)}
-        peers = (PeerId.from_bytes(each.replica.peer) for each in view.configuration.members)
-        others = islice((node.entry_of(peer) for peer in peers if peer in alive), _MAX_TICKETS)
-        for signed in (node.entry(), *others):
-            if signed is not None and (ticket := watched.ticket(validators, signed.entry, now)):
-                found.append(ticket)
+    found += watched.tickets(view.configuration)
     return tuple(sorted(found, key=lambda each: each.expires_at))
 
 
