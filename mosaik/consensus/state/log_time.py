@@ -79,7 +79,7 @@ class LogClock:
         self._doubted_at = now
         #: The lease clock minus the timers' clock at the last `check`, in seconds.
         self._lease_lead = inf
-        #: What was added to ``_ms`` since the last tick, and may be part of the next one too.
+        #: The most that was added to ``_ms`` since the last tick, and may be part of the next one too.
         self._advanced_ms = 0.0
 
     @property
@@ -91,6 +91,8 @@ class LogClock:
         elapsed_ms = self._elapsed_ms = (now - self._now) * 1000
         self._now, self._wall_ms = now, wall_ms
         if self._ms is None:
+            if elapsed_ms:
+                self._advanced_ms = 0.0
             return
         self._ms += elapsed_ms
         if self._advanced_ms and elapsed_ms:
@@ -208,11 +210,14 @@ class LogClock:
         Time that only the lease clock has counted is added here, so that `peek` stays exact.
         """
         previous_lead, self._lease_lead = self._lease_lead, lease_now - self._now
+        lag_ms = (self._lease_lead - previous_lead) * 1000
+        if lag_ms > TOLERANCE_MS:
+            self._advanced_ms += lag_ms  # An election or a message may have included it.
         if self._ms is None:
             return None
         offset = self._wall_ms - self._ms
         if offset > TOLERANCE_MS:
-            missed_ms = min(offset, (self._lease_lead - previous_lead) * 1000)
+            missed_ms = min(offset, lag_ms)
             if missed_ms > _NOISE_MS and offset - missed_ms - self._doubt_ms <= TOLERANCE_MS:
                 self._ms += missed_ms
                 self._advanced_ms += missed_ms

@@ -202,3 +202,16 @@ def test_wall_clock_that_jumps_during_a_suspension_is_not_followed() -> None:
     clock.tick(0, at(900))
     assert "ahead of" in (clock.check(6) or "")
     assert clock.read(0) <= at(6)
+
+
+@pytest.mark.parametrize("is_elected", [False, True])
+def test_log_time_that_starts_while_the_timers_lag_is_not_ahead_later(is_elected: bool) -> None:
+    clock = follower(has_heard=False)
+    clock.tick(0, at(6))
+    if is_elected:
+        elect(clock, at(6))
+    else:
+        clock.follow(at(6), first=True)
+    assert clock.check(6) is None
+    clock.tick(7, at(7))
+    assert (clock.read(0), clock.check(7)) == (at(7), None)
