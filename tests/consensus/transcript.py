@@ -6,8 +6,7 @@ A transcript is a sequence of blocks. Each block has commands, a line of dashes,
 is delivered, no write completes and no time passes unless a command says so:
 
 ``node 1 2 3 expect=3``     Start nodes. Other options: ``observer``, ``volatile``, ``reluctant``, ``@ZONE``,
-                            and the
-                            limits ``message=1``, ``write=1`` (bytes), ``tail=2`` and ``window=1``.
+                            and the limits ``message=1``, ``write=1`` (bytes), ``tail=2`` and ``window=1``.
 ``bond all``, ``bond 1 2``  Make bonds. ``unbond 1 2`` and ``unbond 1 2 died`` end one.
 ``tick 3.1``                Advance time and step the nodes whose deadlines pass. Nothing is delivered.
 ``deliver``                 Complete writes and deliver messages until none are left.
