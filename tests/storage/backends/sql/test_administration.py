@@ -112,7 +112,10 @@ def test_every_documented_privilege_is_needed(fresh: ServerUnderTest, role: str)
     def use(name: str) -> None:
         with closing(open_storage(f"{role}&store={name}", peer=PEER)) as store:
             store.log(identity()).append(entries(1))
-            as_engine_store(store).commit([Change(log=bytes([7]) * 32, drop=True, meta=b"")])
+            commit, other = as_engine_store(store).commit, bytes([7]) * 32
+            for segment in b"written", b"replaced":
+                commit([Change(log=other, segments=[(1, segment)])])
+            commit([Change(log=other, drop=True, meta=b"")])
 
     alembic(fresh.base, "upgrade", "head")
     for grant in grants(fresh):
