@@ -144,6 +144,17 @@ async def test_applier_yields_within_chunk_when_commands_turn_expensive() -> Non
     assert results == list(range(1, len(results) + 1))
 
 
+async def test_applier_that_used_its_slice_applies_no_more_in_that_iteration() -> None:
+    harness = ApplierHarness(SlowingCounter(), FakeSource(log_of(1002), 1002))
+    harness.applier.advance(1000)
+    await harness.reaches(1000)
+    await turns()
+    harness.applier.advance(1001)
+    harness.applier.advance(1002)
+    assert harness.applier.applied == 1001
+    assert await harness.reaches(1002) == 1
+
+
 async def test_slow_apply_is_logged_with_its_command(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
