@@ -41,6 +41,7 @@ async def main() -> None:
         enable_monitoring(cluster)
         for number, node in enumerate(cluster, 1):
             node.settings["network"]["node_name"] = f"shop-{number}"
+            node.settings["network"]["zone"] = f"eu-{number}"
         async with (
             chromium() as browser,
             cluster,

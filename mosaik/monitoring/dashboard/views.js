@@ -96,7 +96,7 @@ export function membersView(group) {
         html("span", { class: "id", title: member.peer }, shortId(member.peer)),
         ` ${member.name}`,
         Boolean(member.zone) && html("span", { class: "muted", title: "Zone" }, ` in ${member.zone}`),
-        member.peer === group.peer && html("span", { class: "muted" }, " this node"),
+        member.peer === group.peer && html("span", { class: "muted" }, " (this node)"),
       ),
       html("td", {}, html("span", { class: `badge ${member.is_leader ? "accent" : "neutral"}` }, role)),
       html("td", { "data-label": "State" }, html("span", { class: `dot ${stateTone}` }, state)),
