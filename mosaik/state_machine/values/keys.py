@@ -23,7 +23,7 @@ from mosaik.primitives.ids import Digest, PeerId
 
 #: Ends a text, a whole number or a tuple. It sorts before every kind.
 END: Final = b"\x00"
-_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, TUPLE, _UUID, _DATE, MEMBER, _NAIVE, _AWARE = (
+_NONE, _LOWEST, _NUMBER, _HIGHEST, _BYTES, _TEXT, _TUPLE, _UUID, _DATE, MEMBER, _NAIVE, _AWARE = (
     bytes([kind]) for kind in range(0xF0, 0xFC)
 )
 #: Sorts after every kind, and after every byte of UTF-8.
@@ -51,7 +51,7 @@ def place_of(key: Any) -> bytes:
     if isinstance(key, int):
         return _whole(int(key)) + END
     if isinstance(key, tuple):
-        return TUPLE + b"".join(map(place_of, parts)) + END
+        return _TUPLE + b"".join(map(place_of, parts)) + END
     if isinstance(key, bytes):
         return _BYTES + key.replace(END, _ESCAPED) + END
     if isinstance(key, float) and not isnan(key):
@@ -70,7 +70,7 @@ def table_place_of(key: Any) -> bytes:
     if type(key) is datetime:
         return _moment(key)
     if isinstance(key, tuple):
-        return TUPLE + b"".join(map(table_place_of, parts)) + END
+        return _TUPLE + b"".join(map(table_place_of, parts)) + END
     if not isinstance(key, _TABLE_ONLY) or isinstance(key, Enum):
         return place_of(key)
     return _moment(key) if isinstance(key, datetime) else _decimal(key)

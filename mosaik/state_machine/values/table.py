@@ -10,10 +10,10 @@ from typing import Any, TypeVar
 
 from sortedcontainers import SortedDict
 
+from mosaik.state_machine.values.key_kinds import KeyKinds, kinds_in, require_kinds
 from mosaik.state_machine.values.keys import (
     AFTER,
     END,
-    TUPLE,
     require_same_key,
     stored_key,
     table_place_of,
@@ -66,7 +66,7 @@ class Table(MutableMapping[K, V]):
             limit: The most pairs to return.
 
         Raises:
-            TypeError: A bound is not of the kind of the keys.
+            TypeError: A bound or one of its items is not of the kind of the keys, such as text for a number.
             ValueError: The limit is negative.
         """
         if limit is not None and limit < 0:
@@ -87,15 +87,9 @@ class Table(MutableMapping[K, V]):
 
     def _bound(self, name: str, key: object) -> bytes:
         place = table_place_of(key)
-        if self:
-            kinds = {self._end(side).startswith(TUPLE) for side in (0, -1)}
-            if place.startswith(TUPLE) not in kinds:
-                raise TypeError(
-                    f"{name} must be a tuple exactly if the keys are tuples, but is {key!r:.100}. "
-                    "A tuple of one item is written as (item,)"
-                )
-            if times := _kinds_of_times(key):
-                self._require_comparable(name, times)
+        if (times := _kinds_of_times(key)) and self:
+            self._require_comparable(name, times)
+        require_kinds(name, key, self._key_kinds())
         return place
 
     def _require_comparable(self, name: str, times: dict[int, str]) -> None:
@@ -107,8 +101,8 @@ class Table(MutableMapping[K, V]):
                     f"{name} has {kind} where the keys have {first[position]}; convert it to that"
                 )
 
-    def _end(self, side: int) -> bytes:
-        return self._pairs.peekitem(side)[0]
+    def _key_kinds(self) -> Iterable[KeyKinds]:
+        return map(kinds_in, self)
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[K, V]]:
         while place := next(self._pairs.irange(low, high, (True, False), reverse), None):

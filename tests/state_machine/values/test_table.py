@@ -93,6 +93,38 @@ def test_mistaken_key_or_bound_raises_with_a_remedy() -> None:
             Table[Any, int]({("ann", datetime.now(UTC)): 0}).range(start=("ann", bound))
 
 
+@pytest.mark.parametrize(
+    ("of", "key", "bound", "message"),
+    [
+        (int, 7, "7", "has text where the keys have a number"),
+        (str, "7", 7, "has a number where the keys have text"),
+        (UUID, UUID(int=1), str(UUID(int=1)), "has text where the keys have a UUID"),
+        (tuple[str, date], ("a", date.min), ("a", "2020"), "has text where the keys have a date"),
+        (tuple[int, ...], (1, 2), (1, b""), "has bytes where the keys have a number"),
+    ],
+)
+def test_range_refuses_a_bound_of_another_kind(of: Any, key: Any, bound: Any, message: str) -> None:
+    def check(table: Table[Any, int]) -> None:
+        for name in "start", "stop", "prefix", "after":
+            with pytest.raises(TypeError, match=f"{name}=.* {message}"):
+                table.range(**{name: bound})
+
+    check(Table({key: 0}))
+    for rows in {}, {key: 0}:
+        replicas = Replicas(a=(Table[of, int], rows))
+        replicas.read(lambda it: check(it.a))
+        replicas.changes(lambda it: check(it.a))
+
+
+def test_range_takes_each_declared_kind_whatever_the_rows_are() -> None:
+    def check(table: Table[Any, int]) -> None:
+        assert [*table.range(prefix=("a",))] == []
+        assert [*table.range(start=(0.5, None), stop=(1, inf))] == [((1, 2), 0)]
+
+    Replicas(a=(Table[tuple[int | str, int], int], {(1, 2): 0})).read(lambda it: check(it.a))
+    check(Table({(1, 2): 0, ("b", 1): 0}))
+
+
 def test_decimal_is_sorted_exactly_among_the_other_numbers() -> None:
     tails = (
         "",

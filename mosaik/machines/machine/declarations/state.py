@@ -30,6 +30,7 @@ from mosaik.machines.machine.indexes.declaration import declare_indexes, index_i
 from mosaik.schema.model import class_tag
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.copying import copy_value
+from mosaik.state_machine.values.key_kinds import declared_kinds
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.read_only import has_mutable_record, read_only_copy
 from mosaik.state_machine.values.sets import stable_set_type
@@ -83,6 +84,8 @@ class Attribute:
         self.of: Final = of
         self.index: Final = index_in(where, of, default)
         self._stored_as: Final[Any] = Table if class_in(of) is Table else stable_set_type(of)
+        arguments = get_args(bare_type(of)) if self._stored_as is Table else ()
+        self.key_kinds: Final = declared_kinds(arguments[0]) if arguments else None
         classes = map(_class_with_rows, union_members(bare_type(of)))
         self._split: Final = tuple(each for each in classes if each is not None)
         if isinstance(default, Field):

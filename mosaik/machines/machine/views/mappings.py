@@ -23,6 +23,7 @@ from mosaik.machines.machine.views.view import (
     real,
     reflected,
 )
+from mosaik.state_machine.values.key_kinds import KeyKinds
 from mosaik.state_machine.values.keys import MEMBER, place_of, require_same_key, table_place_of
 from mosaik.state_machine.values.table import Table
 
@@ -152,8 +153,11 @@ class TableView(_MappingView, Table[Any, Any]):
     _place_of = staticmethod(table_place_of)
     __init__: Any = object.__init__  # not that of `Table`
 
-    def _end(self, side: int) -> bytes:
-        return bytes(self._elements.rows.end(side))
+    def _key_kinds(self) -> Iterator[KeyKinds]:
+        if declared := self._elements.key_kinds:
+            yield declared
+        # In `migrate`, the keys may still be of an earlier type.
+        yield from islice(super()._key_kinds(), 1 if declared else None)
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
         return self._elements.iterate(ITEMS, reverse, "", low, high)
