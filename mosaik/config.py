@@ -12,7 +12,7 @@ import re
 import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal, NamedTuple, Self, cast
+from typing import Annotated, Any, Final, Literal, NamedTuple, Self, cast, get_args, get_origin
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -352,7 +352,11 @@ class _Setting(NamedTuple):
         try:
             return msgspec.convert(value, kind, strict=not self.text)
         except msgspec.ValidationError as error:
-            raise ConfigError(f"{self.source}: [{self.section}] {self.name}: {error}") from error
+            literals = [each for each in (kind, *get_args(kind)) if get_origin(each) is Literal]
+            hint = f"; choose from {', '.join(get_args(literals[0]))}" if literals else ""
+            raise ConfigError(
+                f"{self.source}: [{self.section}] {self.name}: {error}{hint}"
+            ) from error
 
 
 def _from_file(path: Path) -> Iterator[_Setting]:

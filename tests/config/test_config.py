@@ -121,6 +121,8 @@ def test_variable_is_converted_to_the_type_of_the_setting() -> None:
             "[consensus]\nmax_voters = 'x'",
             r"mosaik\.toml: \[consensus\] max_voters: Expected `int \| null`",
         ),
+        ("[storage]\nrows = 'disk'", r"choose from memory, file$"),
+        ("[consensus]\non_state_loss = 'x'", r"choose from block, reset$"),
         ("url = 'x'", r"'url' is outside a section"),
         ("[storage", r"is not TOML: [^;]*$"),
         (r'network.data_dir = "C:\Users\ann"', r"is not TOML: .*single quotes"),
