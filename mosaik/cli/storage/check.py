@@ -140,7 +140,12 @@ def check(
             progress=lambda: count(1),
         )
     if as_json:
-        summary = {"verdicts": card.verdicts, "unverified": card.unverified, "passed": card.passed}
+        summary = {
+            "verdicts": card.verdicts,
+            "unverified": card.unverified,
+            "not_run": card.not_run,
+            "passed": card.passed,
+        }
         click.echo(json.dumps(msgspec.to_builtins(card) | summary, indent=2, default=str))
     else:
         print_lines(_lines(card))
@@ -208,7 +213,11 @@ def _explanations(card: ReportCard) -> Generator[str]:
             else:
                 yield f"{outcome}: {', '.join(each.rule for each in results)}"
         for line in reason.splitlines():
-            yield from textwrap.wrap(line, _WIDTH, initial_indent="  ", subsequent_indent="  ")
+            yield from _indented(line)
+
+
+def _indented(text: str) -> list[str]:
+    return [f"  {line}" for line in textwrap.wrap(text, _WIDTH - 2, break_on_hyphens=False)]
 
 
 def _lines(card: ReportCard) -> Generator[str]:
@@ -230,12 +239,16 @@ def _lines(card: ReportCard) -> Generator[str]:
         ):
             summary += f"; {crash_states:,} crash states tested"
         yield f"{guarantee:<22}{card.verdicts[guarantee]:<14}{summary}"
+    if card.not_run:
+        yield ""
+        yield f"not run: {len(card.not_run)} of {len(card.results)} rules"
+        yield from _indented(", ".join(card.not_run))
     yield from _explanations(card)
     yield ""
     for guarantee, verdict in card.verdicts.items():
         if verdict is GuaranteeVerdict.CLAIM_MISSING:
             yield f"The store passes every {guarantee} rule, so it may declare that capability."
-    if not any(each.detail == NOT_SELECTED for each in card.results):
+    if not card.not_run:
         for guarantee in card.unverified:
             yield f"{guarantee} could not be verified. To accept that, pass --waive {guarantee}."
     elif not card.failed:

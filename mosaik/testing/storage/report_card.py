@@ -104,6 +104,11 @@ class ReportCard(msgspec.Struct, frozen=True):
         return GuaranteeVerdict.FAILED in self.verdicts.values()
 
     @property
+    def not_run(self) -> list[str]:
+        """The ids of the rules that were not selected."""
+        return sorted(each.rule for each in self.results if each.detail == NOT_SELECTED)
+
+    @property
     def unverified(self) -> list[Guarantee]:
         """The claimed or required guarantees whose verdict is `NOT_VERIFIED`, unless they are waived."""
         needed = {Guarantee.FUNCTIONAL, *self.claims} - self.waived

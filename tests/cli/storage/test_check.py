@@ -114,6 +114,9 @@ def test_quick_check_runs_some_rules_and_verifies_nothing(
     assert "power-safe            not verified  3 passed, " in out
     assert "  verified" not in out
     assert "Run all rules to verify them." in out
+    assert " rules\n  BATCH-05, " in out
+    assert "POWER-03" in out
+    assert "POWER-02" not in out
 
 
 def test_check_exits_with_zero_and_advice_on_missing_claim(
