@@ -24,7 +24,7 @@ from mosaik.testing.machines.tasks import HarnessTask
 from mosaik.testing.memory_group import MemoryGroup
 from mosaik.testing.offline import StoredLog, read_log
 from mosaik.testing.processes.cluster import Cluster
-from mosaik.testing.processes.node import ClusterNode, NodeDisk
+from mosaik.testing.processes.node import ClusterNode, NodeDisk, NodeResult
 from mosaik.testing.processes.process import (
     NotRunning,
     Process,
@@ -48,6 +48,7 @@ __all__ = [
     "MachineHarness",
     "MemoryGroup",
     "NodeDisk",
+    "NodeResult",
     "NotRunning",
     "Process",
     "ProcessEnded",

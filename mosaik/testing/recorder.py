@@ -77,16 +77,13 @@ class Recorder:
         command = deepcopy(command)
         operation_id = self.history.begin(self._key_of(command), command, client=client)
         try:
-            if isinstance(target, ClusterNode):
-                index, result = await target.execute(command)
-            else:
-                applied = await target.execute(command)
-                index, result = int(applied), applied.result
+            applied = await target.execute(command)
         except BaseException as error:  # A cancelled command may also have been applied.
             (self.history.discard if _was_rejected(error) else self.history.mark_unknown)(
                 operation_id
             )
             raise
+        index, result = int(applied), applied.result
         self.history.end(operation_id, deepcopy(result), entry=index)
         self.acknowledged.append(AcknowledgedCommand(index, command))
         return result

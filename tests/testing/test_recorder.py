@@ -14,6 +14,7 @@ from mosaik.testing import (
     AcknowledgedCommand,
     Cluster,
     ClusterNode,
+    NodeResult,
     NotRunning,
     Recorder,
     RequestFailed,
@@ -30,9 +31,8 @@ class FakeNode(ClusterNode):
     def __init__(self, reply: Any) -> None:
         self.reply = reply
 
-    async def execute(self, command: Any, *, timeout: float = 0) -> tuple[int, Any]:
-        reply: tuple[int, Any] = await self._reply()
-        return reply
+    async def execute(self, command: Any, *, timeout: float = 0) -> NodeResult:
+        return NodeResult(*await self._reply())
 
     async def query(self, query: Any, *, strong: bool = True, timeout: float = 0) -> Any:
         return await self._reply()

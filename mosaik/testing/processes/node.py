@@ -6,7 +6,7 @@ import sys
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -28,6 +28,21 @@ from mosaik.testing.processes.results import ResultReader
 DEFAULT_TIMEOUT: Final = 30.0
 #: The events that change whether a node is online, and the state after each.
 _ONLINE_EVENTS: Final = {"online": True, "offline": False}
+
+
+class NodeResult(NamedTuple):
+    """What `ClusterNode.execute` returns. As with a `Group`'s `Applied`, `int()` gives the index.
+
+    Attributes:
+        index: The command's log index.
+        result: The state machine's result.
+    """
+
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    result: Any
+
+    def __int__(self) -> int:
+        return self.index
 
 
 class ClusterNode:
@@ -163,7 +178,7 @@ class ClusterNode:
         """
         return await self.process.wait_for_event(match, after=after, timeout=timeout)
 
-    async def execute(self, command: Any, *, timeout: float = DEFAULT_TIMEOUT) -> tuple[int, Any]:
+    async def execute(self, command: Any, *, timeout: float = DEFAULT_TIMEOUT) -> NodeResult:
         """Execute a command through this node.
 
         Args:
@@ -171,7 +186,7 @@ class ClusterNode:
             timeout: Seconds to wait for the reply.
 
         Returns:
-            The command's log index and the state machine's result.
+            The pair of the command's log `index` and the state machine's `result`.
 
         Raises:
             Rejected: The state machine refused it. The error has the machine's own class.
@@ -181,7 +196,7 @@ class ClusterNode:
             ProcessEnded: The node exited, or the timeout expired. The command may have been
                 applied.
         """
-        return await self._call("execute", command, timeout=timeout)
+        return NodeResult(*await self._call("execute", command, timeout=timeout))
 
     async def query(
         self, query: Any, *, strong: bool = True, timeout: float = DEFAULT_TIMEOUT

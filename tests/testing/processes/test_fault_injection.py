@@ -302,7 +302,7 @@ async def test_application_output_and_subprocesses_do_not_block_node(tmp_path: P
     options: dict[str, Any] = {"nodes": 1, "machine": "talkative:Talkative", "path": [tmp_path]}
     async with make_cluster(tmp_path, **options) as cluster:
         node = await cluster.leader()
-        assert (await node.execute(Counter.Increment(7), timeout=5))[1] == 7
+        assert (await node.execute(Counter.Increment(7), timeout=5)).result == 7
         async with asyncio.timeout(3):
             await node.kill()
 
