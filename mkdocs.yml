@@ -69,6 +69,7 @@ nav:
       - how-to/write-a-store.md
       - how-to/write-an-async-store.md
       - how-to/write-an-engine.md
+      - reference/custom-stores.md
       - reference/storage-rules.md
       - reference/storage-engines.md
   - Test crash recovery:

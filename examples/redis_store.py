@@ -1,6 +1,7 @@
 """A log store on a Redis server. Its URL is `python://HOST:PORT/NAME?class=redis_store:RedisStore`.
 
-The server needs `appendonly yes` and `appendfsync always`. "Write a log store" shows how to check it.
+The server needs `appendonly yes` and `appendfsync always`. "Stores of your own" in the
+documentation shows how to check it.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ from mosaik.storage import Batch, Capability, Change, Description, Engine, Engin
 from tests.docs.pages import DOCS, ENGINE_PAGE, ROOT, commands, files, python_blocks
 
 STORE_PAGE = DOCS / "how-to" / "write-a-store.md"
+STORE_REFERENCE = DOCS / "reference" / "custom-stores.md"
 PACKAGE = ROOT / "examples" / "mosaik-storage-file"
 
 
@@ -42,6 +43,6 @@ def test_tables_list_every_member_field_and_capability() -> None:
         *inspect.signature(EnginePlugin).parameters,
         *(each.name for each in Capability),
     ]
-    text = STORE_PAGE.read_text() + ENGINE_PAGE.read_text()
+    text = STORE_REFERENCE.read_text() + ENGINE_PAGE.read_text()
     cells = " ".join(re.findall(r"^\| (.*?) \|", text, re.MULTILINE))
     assert [name for name in names if not re.search(rf"`{name}[`(]", cells)] == []
