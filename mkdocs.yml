@@ -58,6 +58,10 @@ nav:
   - Home:
       - index.md
       - Tutorial: tutorial.md
+      - how-to/write-a-state-machine.md
+      - how-to/build-a-web-service.md
+      - how-to/run-on-three-hosts.md
+      - how-to/change-a-running-service.md
       - explanation/guarantees.md
       - faq.md
       - glossary.md
@@ -76,22 +80,24 @@ nav:
       - how-to/test-crash-recovery.md
       - how-to/test-with-a-database-server.md
       - how-to/check-linearizability.md
-  - Write a machine:
-      - how-to/write-a-state-machine.md
-      - how-to/join-a-group.md
+  - Machines:
       - how-to/run-tasks.md
+      - how-to/use-timers.md
       - how-to/index-records.md
       - how-to/change-many-rows.md
       - how-to/upgrade-an-application.md
       - how-to/inspect-the-state.md
       - how-to/import-and-export.md
+      - how-to/search-for-bugs.md
+      - reference/machines.md
       - reference/types.md
       - reference/row-files.md
       - explanation/machine-or-state-machine.md
       - how-to/implement-state-machine.md
   - Build:
-      - how-to/build-a-web-service.md
       - how-to/run-in-your-server.md
+      - how-to/serve-with-django.md
+      - how-to/join-a-group.md
       - Clients:
           - how-to/use-a-client.md
           - how-to/use-without-asyncio.md

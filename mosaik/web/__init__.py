@@ -1,4 +1,4 @@
-"""What a web service needs around its group. docs/how-to/build-a-web-service.md uses all of it.
+"""What a web service needs around its group. docs/how-to/build-a-web-service.md shows its use.
 
 - `http_error` gives the HTTP status of any mosaik error, and says whether a retry is safe.
 - `error_handler` answers with it in FastAPI and Starlette, and `DjangoErrorMiddleware` in Django.

@@ -13,7 +13,7 @@ import pytest
 from sybil import Document, Example
 from sybil.parsers.markdown import CodeBlockParser
 
-from tests.docs.pages import PAGES, README, ROOT, is_file_block
+from tests.docs.pages import DOCS, PAGES, README, ROOT, is_file_block
 
 #: Code blocks in these languages are not run.
 NOT_RUN = {"text", "console", "toml", "yaml", "mermaid", "bash", "ini", "sql", "diff"}
@@ -91,6 +91,11 @@ def test_relative_links_and_anchors_exist(page: Path) -> None:
         if not other.exists() or (anchor and anchor not in anchors(other)):
             broken.append(link)
     assert not broken
+
+
+def test_index_links_to_every_guide() -> None:
+    linked = {DOCS / link for link in LINK.findall((DOCS / "index.md").read_text())}
+    assert not set(DOCS.glob("how-to/*.md")) - linked
 
 
 def anchors(page: Path) -> set[str]:

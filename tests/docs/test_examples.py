@@ -48,8 +48,11 @@ def test_example_passes_its_tests(tmp_path: Path, example: str, modules: list[st
         pytest.skip("; ".join(skipped))
 
 
-def test_web_service_guide_shows_the_files_of_its_example() -> None:
+def test_web_service_guides_show_the_files_of_their_example() -> None:
     shown = files(DOCS / "how-to" / "build-a-web-service.md")
-    assert "shop.py" in shown
+    shown |= files(DOCS / "how-to" / "serve-with-django.md")
+    shown |= files(DOCS / "how-to" / "upgrade-an-application.md")
+    del shown["test_upgrade.py"]  # It belongs to no example.
+    assert {"shop.py", "django_site.py", "release-2.patch"} <= shown.keys()
     for name, text in shown.items():
         assert text.rstrip() == (ROOT / "examples" / "orders" / name).read_text().rstrip()
