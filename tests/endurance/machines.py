@@ -3,15 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
-from typing import Annotated, Final, NamedTuple
+import os
+import time
+from dataclasses import astuple, dataclass
+from multiprocessing import current_process
+from typing import Annotated, Any, Final, NamedTuple
 
-from mosaik import IndexOf, Machine, Rejected, Table, TaskRun, command, query, task
+from mosaik import (
+    IndexOf,
+    Machine,
+    Rejected,
+    StoredAs,
+    Table,
+    TaskRun,
+    backfill,
+    command,
+    query,
+    task,
+)
 from mosaik.machines import KeyValue
 from mosaik.state_machine.protocol.calls import Command
 
 #: The most shipped parcels that the ledger keeps, so that its state levels off.
 KEPT_PARCELS: Final = 50
+#: Three quarters of them exist at a time, which is more than a member keeps in memory.
+ACCOUNT_KEYS: Final = range(1200)
 
 
 def store() -> KeyValue:
@@ -35,12 +51,39 @@ class Books(NamedTuple):
     shipped: int
     indexed: int
     misindexed: int
+    weighed: int
+    weight: int
+    backfills: int
 
 
 @dataclass
 class Parcel:
     label: str
     status: str = "ordered"
+
+
+@dataclass
+class Account:
+    note: str
+    visits: int = 0
+
+
+@dataclass
+class Customer:
+    """An `Account` after the renaming of the class and of a field."""
+
+    __tag__ = "Account"
+    note: str
+    reviews: Annotated[int, StoredAs("visits")] = 0
+
+
+@task(process=True, concurrency=1, attempts=1000, backoff=0.05)
+def weigh(run: TaskRun, number: int) -> Command[None]:
+    assert current_process().name == "mosaik-task"
+    time.sleep(number % 5 / 10)  # so that faults interrupt some runs
+    if number % 40 == 0 and run.attempt == 1:
+        os._exit(1)
+    return Ledger.add_weight(number)
 
 
 @task(attempts=1000, backoff=0.05)
@@ -51,7 +94,7 @@ async def ship(run: TaskRun, number: int) -> Command[None]:
     return Ledger.confirm(number)
 
 
-class Ledger(Machine, name="ledger", tasks=[ship]):
+class Ledger(Machine, name="ledger", tasks=[ship, weigh]):
     """Counts what must happen exactly once."""
 
     total: int = 0
@@ -65,6 +108,11 @@ class Ledger(Machine, name="ledger", tasks=[ship]):
     parcels: dict[int, Parcel] = {}
     by_status: Annotated[Table[tuple[str, int], int], IndexOf("parcels", "status")]
     by_label: Annotated[Table[str, int], IndexOf("parcels", "label", unique=True)]
+    weighings: int = 0
+    weighed: int = 0
+    weight: int = 0
+    accounts: Table[int, Account]
+    backfills: int = 0
 
     @command
     def add(self) -> Receipt:
@@ -111,6 +159,55 @@ class Ledger(Machine, name="ledger", tasks=[ship]):
         for _, oldest in [*self.by_status.range(prefix=("shipped",))][:-KEPT_PARCELS]:
             del self.parcels[oldest]
 
+    @command
+    def order_weighing(self) -> None:
+        self.weighings += 1
+        weigh.enqueue(self.weighings)
+
+    @command
+    def add_weight(self, number: int) -> None:
+        self.weighed += 1
+        self.weight += number  # In the count alone, a repeat could make up for a loss.
+
+    @command
+    def annotate(self, notes: dict[int, str | None]) -> None:
+        for key, note in notes.items():
+            if note is None:
+                self.accounts.pop(key, None)
+            elif key in self.accounts:
+                self.accounts[key].note = note
+            else:
+                self.accounts[key] = self._new_account(note)
+
+    def _new_account(self, note: str) -> Any:
+        return Account(note)
+
+    @command
+    def visit_all(self) -> None:
+        self.context.start(Ledger.visit(), key="visit", then=Ledger.count_backfill())
+
+    @backfill(over="accounts")
+    def visit(self, key: int, row: Any) -> None:
+        time.sleep(0.001)  # so that a fault comes before the last row, also on a fast machine
+        self._count_visit(row)
+
+    def _count_visit(self, row: Any) -> None:
+        row.visits += 1
+
+    @command
+    def count_backfill(self) -> None:
+        self.backfills += 1
+
+    @query
+    def read_accounts(self, start: int) -> list[tuple[int, str, int]]:
+        """Return the next few accounts, and check them against their index."""
+        rows = [(key, *astuple(row)) for key, row in self.accounts.range(start=start, limit=20)]
+        assert all(self._is_indexed(key, note) for key, note, _ in rows), "an index is wrong"
+        return rows
+
+    def _is_indexed(self, key: int, note: str) -> bool:
+        return True
+
     def _misindexed(self) -> int:
         """Count the rows in which the indexes differ from a scan."""
         statuses = {((each.status, at), at) for at, each in self.parcels.items()}
@@ -121,7 +218,8 @@ class Ledger(Machine, name="ledger", tasks=[ship]):
     def books(self) -> Books:
         timers = self.armed, self.fired, self.fired_early
         parcels = self.ordered, self.shipped, len(self.by_status), self._misindexed()
-        return Books(self.total, self.fees, *timers, self.migrations, *parcels)
+        work = self.weighed, self.weight, self.backfills
+        return Books(self.total, self.fees, *timers, self.migrations, *parcels, *work)
 
 
 class LedgerV2(Ledger, version=2):
@@ -134,25 +232,36 @@ class LedgerV2(Ledger, version=2):
 
 
 class CountingLedger(LedgerV2):
-    """Adds an attribute and a command, without a version."""
+    """Adds an attribute, a command and an index that is built in slices, without a version."""
 
     stock: int = 0
+    by_note: Annotated[Table[tuple[str, int], int], IndexOf("accounts", "note")]
 
     @command
     def take_stock(self) -> bool:
         self.stock = len(self.parcels)
-        return self.stock == len(self.by_label)
+        return self.stock == len(self.by_label) and len(self.by_note) == len(self.accounts)
+
+    def _is_indexed(self, key: int, note: str) -> bool:
+        return (note, key) in self.by_note and len(self.by_note) == len(self.accounts)
 
 
 class SortingLedger(CountingLedger):
-    """Adds an index, which is built from the parcels that exist."""
+    """Adds an index of the parcels that exist, and renames the accounts' class and field."""
 
+    accounts: Table[int, Customer]  # type: ignore[assignment]
     by_both: Annotated[Table[tuple[str, str, int], int], IndexOf("parcels", "status", "label")]
 
     @command
     def check_sorting(self) -> bool:
         scanned = [(each.status, each.label, at) for at, each in self.parcels.items()]
         return [*self.by_both] == sorted(scanned)
+
+    def _new_account(self, note: str) -> Any:
+        return Customer(note)
+
+    def _count_visit(self, row: Any) -> None:
+        row.reviews += 1
 
 
 class FreeLedger(CountingLedger):
@@ -163,7 +272,7 @@ class FreeLedger(CountingLedger):
 
 
 class CostlyLedger(SortingLedger):
-    """Its additions are rolled back each time, because one member never gets it."""
+    """Its additions and renames are rolled back each time, because one member never gets it."""
 
     @command
     def add(self) -> Receipt:
@@ -173,3 +282,4 @@ class CostlyLedger(SortingLedger):
 #: Other code for the same version, with the fee that it charges. A member that ran an earlier or another
 #: member's command with its own code would get a different sum.
 BUILDS: Final = ((CostlyLedger, 1000), (FreeLedger, 0))
+FEES: Final = (1, *(fee for _, fee in BUILDS))

@@ -4,7 +4,8 @@ It is the `wrapper` of a `Cluster`, and runs instead of the command that follows
 ``mosaik node`` would not do, because it has no streams.
 
 Its events and requests are those of ``mosaik node``, and concern the store. It also reports
-``progress``. SIGHUP reloads the key, and SIGUSR1 finishes its rotation. It exits on any error.
+``progress``. SIGHUP reloads the key, and SIGUSR1 finishes its rotation. SIGUSR2 scans the ledger's
+accounts. It exits on any error.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from mosaik.errors import QueryOffline
 from mosaik.state_machine.protocol.factory import create_machine
 from mosaik.streams import Gap
 from tests.endurance.machines import Ledger, store
+from tests.endurance.rows import summarize
 from tests.endurance.usage import resident_memory
 from tests.processes.support.leased_reads import report_leased_reads
 
@@ -55,6 +57,8 @@ _CACHED_ENTRIES: Final = 1024
 #: Likewise for a `Machine`'s decoded values, and for the shards of a collection, which stay when they empty.
 _CACHED_BYTES: Final = 64 << 10
 _SHARDS: Final = 31
+#: On a busy machine, any member may lose its lease as a slow holder. Its round would wait a minute for that.
+_WITHHOLD_SECONDS: Final = 2.0
 
 
 class Tick(NamedTuple):
@@ -126,6 +130,25 @@ async def _report_progress(
         report("memory", mib=resident_memory(os.getpid()))
 
 
+async def _report_scans(
+    ledger: Group[Any, Any, Any], wanted: asyncio.Event, report: ReportEvent
+) -> None:
+    """Read this member's own rows, whenever that is wanted."""
+    while await wanted.wait():
+        wanted.clear()
+        rows: list[tuple[int, str, int]] = []
+        while True:
+            await asyncio.sleep(0.001)
+            start = rows[-1][0] + 1 if rows else 0
+            with suppress(QueryOffline):
+                if not (
+                    more := await ledger.query(Ledger.read_accounts(start), Consistency.STRONG)
+                ):
+                    break
+                rows += more
+        report("scan", scan=list(summarize(rows)))
+
+
 async def _rotate(
     signals: asyncio.Queue[signal.Signals],
     key_file: Path,
@@ -149,6 +172,8 @@ async def _serve(config: Config, report: ReportEvent) -> None:
     loop, stop = asyncio.get_running_loop(), asyncio.Event()
     signals = asyncio.Queue[signal.Signals]()
     loop.add_signal_handler(signal.SIGTERM, stop.set)
+    scan_wanted = asyncio.Event()
+    loop.add_signal_handler(signal.SIGUSR2, scan_wanted.set)
     for signum in (signal.SIGHUP, signal.SIGUSR1):
         loop.add_signal_handler(signum, signals.put_nowait, signum)
     assert config.group.key_file is not None
@@ -173,6 +198,7 @@ async def _serve(config: Config, report: ReportEvent) -> None:
             _produce(network),
             _consume(network, listener),
             _report_progress(ledger, listener, report),
+            _report_scans(ledger, scan_wanted, report),
             _rotate(signals, key_file, (keys, ledger), report),
         ]
         await run_together(duties, until=asyncio.FIRST_COMPLETED)
@@ -193,6 +219,7 @@ def _main() -> None:
             patch("mosaik.groups.config.Parameters", small_cache),
             patch("mosaik.machines.machine.cells._CACHE_BYTES", _CACHED_BYTES),
             patch("mosaik.machines.machine.rows.collection._SHARDS", _SHARDS),
+            patch("mosaik.consensus.raft.lease.WITHHOLD_SECONDS", _WITHHOLD_SECONDS),
         ):
             run_async(_serve(config, writer.report))
     finally:

@@ -4,6 +4,8 @@ A restart would hide a leak, so the first member is never killed. A new version 
 it, and therefore comes during the warm-up, which is the first sixth of the run, or after the last sample. The
 other deployments pass it over, so it applies the commands of code that it does not have, and leads members
 that have other code.
+
+A backfill and a process task begin just before each fault, and in some rounds a purge does too.
 """
 
 from __future__ import annotations
@@ -28,10 +30,12 @@ from mosaik.machines.key_value import Get
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import ProcessEvent
-from tests.endurance import machines, member
+from tests.endurance import machines, member, purges
 from tests.endurance.machines import CountingLedger, SortingLedger
-from tests.endurance.usage import Usage, measure
+from tests.endurance.rows import Scan
+from tests.endurance.usage import Children, Usage, measure
 from tests.endurance.workload import TIMEOUT, Site, Workload, connect, until
+from tests.groups.runtime.purge.people import MARK
 from tests.processes.support.kills import FAST
 from tests.processes.support.leased_reads import ON_FOLLOWER, ON_LEADER
 
@@ -43,6 +47,11 @@ _END_OF_WARM_UP: Final = 1 / 6
 _ROTATION: Final = 1 / 2
 #: The range of a fault's duration in seconds: from below an election timeout to beyond a lock's TTL.
 _FAULT_SECONDS: Final = (0.2, 6.0)
+#: The rounds from one purge to the next. It is coprime to the cycle of ten faults, so it meets them all.
+_PURGE_PERIOD: Final = 3
+_ROW_MEMORY: Final = 128 << 10
+#: Each purge replaces the file of rows, so no trend would show pages that are never used again.
+_MAX_ROWS_MIB: Final = 4
 _READ_LEASE: Final = 0.5
 _ROUND_TIMEOUT: Final = 3 * TIMEOUT
 #: A member takes two per second, so these span a trim of its heap.
@@ -62,6 +71,7 @@ def make_cluster(directory: Path, storage: str) -> Cluster:
     )
     for node in cluster:
         node.settings["storage"]["url"] = node.storage.removeprefix("switched+")
+        node.settings["storage"] |= {"rows": "file", "row_memory": _ROW_MEMORY}
         _install(machines.Ledger, node)
     return cluster
 
@@ -92,6 +102,7 @@ class Run:
         self._workload: Final = Workload(len(cluster.nodes), seed)
         self._counts: Final = self._workload.counts
         self._builds: Final = cycle(machines.BUILDS)
+        self._children: Final = Children()
         self._key = cluster.key
 
     async def run(self) -> Counter[str]:
@@ -100,9 +111,11 @@ class Run:
         await cluster.wait_online(timeout=TIMEOUT)
         both = cluster.key.successor()
         faults = (self._kill, self._pause, self._partition)
-        # A write-ahead log takes a few rounds to regain its size. More restarts would blur the trends.
+        # More restarts would blur the trends.
         with_deployments = cycle((self._deploy, *faults * 3))
         async with self._clients(cluster.key):
+            for command in (*self._workload.rows.fill(), self._workload.rows.mark(MARK)):
+                await self._execute(command)
             await self._rounds_until(_UPGRADE, cycle(faults))
             await self._round(self._upgrade)
             await self._round(lambda: self._release(CountingLedger, CountingLedger.take_stock()))
@@ -127,6 +140,13 @@ class Run:
             async with self._workload.watches():
                 yield
 
+    async def _execute(self, command: Command[None]) -> None:
+        await self._workload.sites[0].ledger.execute(command)
+
+    def _ledger_operator(self) -> Operator:
+        cluster, key = self._cluster, self._key.derive(member.LEDGER)
+        return Operator(cluster.network, bootstrap=cluster.addresses, key=key, timeout=TIMEOUT)
+
     def _elapsed(self) -> float:
         return time.monotonic() - self._started
 
@@ -137,12 +157,16 @@ class Run:
             await self._round(next(faults))
 
     async def _round(self, disturb: Callable[[], Awaitable[str]]) -> None:
+        self._counts["rounds"] += 1
+        has_purge = self._workload.has_purge = self._counts["rounds"] % _PURGE_PERIOD == 0
+        if has_purge:
+            purges.check_stored(self._cluster)
         # A lock that is never granted has no timeout of its own.
         async with asyncio.timeout(_ROUND_TIMEOUT), self._workload.load():
             if self._has_large_values:
                 await self._workload.check_large_values()
             await asyncio.sleep(self._rng.uniform(1, 3))
-            what = await disturb()
+            what = await (self._purge_during if has_purge else self._interrupt_work)(disturb)
             await self._wait_for_recovery()
             await asyncio.gather(self._workload.check_progress(), asyncio.sleep(1))
         await self._workload.check_window()
@@ -151,12 +175,16 @@ class Run:
             lambda: all(_progress(node)["books"] == list(books) for node in self._cluster),
             f"every member has {books}",
         )
+        await asyncio.gather(*map(self._check_rows, self._cluster))
+        pids = [node.process.pid for node in self._cluster]
+        await until(lambda: not self._children.surplus(pids), "surplus child processes have ended")
+        self._counts["child processes seen"] = self._children.count
         usages = list(map(_usage, self._cluster))
         if _END_OF_WARM_UP < self._elapsed() / self._seconds < 1:
             for samples, usage in zip(self.samples.values(), usages, strict=True):
                 samples.append(usage)
         print(
-            f"{self._elapsed():5.0f} s  {what:<32}{self._counts['operations']:>8} operations",
+            f"{self._elapsed():5.0f} s  {what:<42}{self._counts['operations']:>8} operations",
             *(
                 f"{each.memory:5.1f} MiB {each.descriptors} fds {each.disk:4.1f} MiB"
                 for each in usages
@@ -164,6 +192,41 @@ class Run:
             sep=" | ",
             flush=True,
         )
+
+    async def _interrupt_work(self, disturb: Callable[[], Awaitable[str]]) -> str:
+        await self._workload.start_background_work()
+        await asyncio.sleep(self._rng.uniform(0, 1))
+        books = await self._workload.sites[0].ledger.query(machines.Ledger.books())
+        self._counts["backfills under a fault"] += books.backfills < self._counts["backfills"]
+        return await disturb()
+
+    async def _purge_during(self, disturb: Callable[[], Awaitable[str]]) -> str:
+        """Delete the marked value, purge it through a fault, and store it again for the next purge."""
+
+        async def count_and_disturb() -> str:
+            self._counts["purges under a fault"] += not purge.done()
+            return await disturb()
+
+        await self._execute(self._workload.rows.mark(None))
+        begun = asyncio.Event()
+        async with self._ledger_operator() as operator, asyncio.TaskGroup() as tasks:
+            purge = tasks.create_task(purges.purge(operator, begun))
+            await begun.wait()
+            what = await self._interrupt_work(count_and_disturb)
+        await asyncio.to_thread(purges.check_erased, self._cluster)
+        await self._execute(self._workload.rows.mark(MARK))
+        self._counts["purges"] += 1
+        return f"{what} in a purge"
+
+    async def _check_rows(self, node: ClusterNode) -> None:
+        before = len(_events(node, "scan"))
+        node.process.send_signal(signal.SIGUSR2)
+        await until(lambda: len(_events(node, "scan")) > before, f"{node.name} has read its rows")
+        scan = Scan(*_events(node, "scan")[-1]["scan"])
+        self._workload.rows.check(node.name, scan, self._counts["backfills"])
+        self._counts["rows compared"] += scan.rows
+        size = measure(node.process.pid, node.data_dir / "rows").disk
+        assert size < _MAX_ROWS_MIB, f"the rows of {node.name} take {size:.1f} MiB"
 
     async def _wait_for_recovery(self) -> None:
         """Wait until each member has a new item from every member's stream, and reads under a lease again."""
@@ -183,8 +246,11 @@ class Run:
 
     async def _choose_victim(self, among: tuple[ClusterNode, ...]) -> tuple[ClusterNode, str]:
         leader = await self._cluster.leader(timeout=TIMEOUT)
+        role = "leader"
+        if self._rng.random() < 0.5:  # That one runs the tasks and backfills.
+            leader, role = max(self._cluster, key=_last_term_as_ledger_leader), "ledger"
         victim = leader if leader in among and self._rng.random() < 0.5 else self._rng.choice(among)
-        return victim, f"{victim.name} ({'leader' if victim is leader else 'follower'})"
+        return victim, f"{victim.name} ({role if victim is leader else 'other'})"
 
     async def _kill(self) -> str:
         victim, name = await self._choose_victim(self._cluster.nodes[1:])
@@ -238,21 +304,22 @@ class Run:
                         break
                     await asyncio.sleep(0.1)
         self._counts["releases with additions"] += 1
+        self._counts["indexes built"] += 1
+        self._counts["renames"] += issubclass(build, SortingLedger)
         return f"released {build.__name__}"
 
     async def _deploy(self) -> str:
         """Change the body of a command without a new version, and see the new one run."""
-        cluster, nodes = self._cluster, self._cluster.nodes[1:]
+        nodes = self._cluster.nodes[1:]
         build, fee = next(self._builds)
         await _roll_out(build, nodes)
-        key = self._key.derive(member.LEDGER)
-        operator = Operator(cluster.network, bootstrap=cluster.addresses, key=key, timeout=TIMEOUT)
-        async with asyncio.timeout(TIMEOUT), operator:
+        async with asyncio.timeout(TIMEOUT), self._ledger_operator() as operator:
             # Only the leader's code runs, and the restarts tend to leave the first member in the lead.
             while await self._workload.add(self._workload.sites[0]) != fee:
                 with suppress(GroupError):
                     await operator.transfer_leadership(self._rng.choice(nodes).peer)
         self._counts["deployments"] += 1
+        self._counts["renames" if issubclass(build, SortingLedger) else "renames rolled back"] += 1
         return f"deployed {build.__name__}"
 
     async def _replace_key(self, both: GroupKey) -> str:
@@ -297,8 +364,20 @@ def _leased_reads(node: ClusterNode) -> int:
     return counts[ON_LEADER] + counts[ON_FOLLOWER]
 
 
+def _events(node: ClusterNode, name: str) -> list[ProcessEvent]:
+    assert node.is_running, f"{node.name} exited on its own; see its log"
+    return [each for each in node.process.events if each["event"] == name]
+
+
+def _last_term_as_ledger_leader(node: ClusterNode) -> int:
+    terms: list[int] = [
+        each["term"] for each in _events(node, "ledger leader") if each["is_leader"]
+    ]
+    return max(terms, default=0)
+
+
 def _usage(node: ClusterNode) -> Usage:
-    readings = [each["mib"] for each in node.process.events if each["event"] == "memory"]
+    readings = [each["mib"] for each in _events(node, "memory")]
     return measure(node.process.pid, node.data_dir, readings[-_MEMORY_READINGS:])
 
 

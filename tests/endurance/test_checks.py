@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from mosaik.state_machine.protocol.events import Event
 from mosaik.streams import Gap
 from tests.endurance import run, workload
 from tests.endurance.member import Listener, Tick, fail_on_unhandled_error
-from tests.endurance.usage import Usage, measure, trends
+from tests.endurance.usage import Children, Usage, measure, trends
 from tests.endurance.workload import Mirror
 from tests.platforms import needs_linux
 
@@ -42,6 +43,18 @@ def test_measure_counts_the_files_in_the_data_directory(tmp_path: Path) -> None:
     assert usage.disk > 1
     assert usage.memory > 1
     assert usage.descriptors >= 3
+
+
+@needs_linux("sh and ps")
+def test_child_is_surplus_once_it_outlives_its_member() -> None:
+    children, pipe = Children(), subprocess.PIPE
+    with subprocess.Popen(["sh", "-c", "(echo; read _); true"], stdin=pipe, stdout=pipe) as member:
+        assert member.stdout is not None
+        member.stdout.readline()
+        assert children.surplus([member.pid]) == 0
+        member.kill()
+        member.wait()
+        assert children.surplus([member.pid]) == 1
 
 
 @pytest.mark.parametrize("order", [(0, 2), (0, 1, 1), (1,), (0, 1, 2, 3)], ids=str)

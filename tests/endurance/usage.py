@@ -8,9 +8,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-__all__ = ["Trend", "Usage", "measure", "resident_memory", "trends"]
+from mosaik.storage.backends.sqlite.engine import _WAL_LIMIT
+from tests.process_table import descendants, running
+
+__all__ = ["Children", "Trend", "Usage", "measure", "resident_memory", "trends"]
 
 _MIB: Final = 1024 * 1024
+#: The one process of the ledger's task, and the watchdog that ends it if the member is killed.
+_CHILDREN_OF_LEADER: Final = 2
 
 
 class Usage(NamedTuple):
@@ -54,6 +59,26 @@ class Trend(NamedTuple):
         return self.late <= self.limit
 
 
+class Children:
+    """Follows the members' child processes, also beyond the end of their parent.
+
+    Attributes:
+        count: How many it has seen.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._known: set[int] = set()
+
+    def surplus(self, members: Sequence[int]) -> int:
+        """Return how many are running besides those that one leader needs."""
+        families = [descendants(pid) for pid in members]
+        current = set[int]().union(*families)
+        self.count += len(current - self._known)
+        self._known = running(self._known) | current
+        return len(self._known) - min(max(map(len, families)), _CHILDREN_OF_LEADER)
+
+
 def resident_memory(pid: int) -> float:
     """Return a process's memory in MiB."""
     # The kernel may drop the pages of files at any time, which would hide a leak.
@@ -65,12 +90,15 @@ def measure(pid: int, data_dir: Path, recent_memory: Sequence[float] = ()) -> Us
     """Sample a running process and its data directory.
 
     Its memory is the lowest recent reading. With large values, a single one varies by 20 MiB with the
-    time since the heap was trimmed, which would both hide a leak and imitate one.
+    time since the heap was trimmed, which would both hide a leak and imitate one. SQLite's write-ahead log
+    counts with at least the size that it may keep, because each purge empties it.
     """
     process, disk = Path(f"/proc/{pid}"), 0
     for path in data_dir.rglob("*"):
         with suppress(FileNotFoundError):  # An old snapshot may just have been deleted.
-            disk += path.stat().st_blocks * 512
+            disk += max(
+                path.stat().st_blocks * 512, _WAL_LIMIT if path.name.endswith("-wal") else 0
+            )
     memory = min([resident_memory(pid), *recent_memory])
     return Usage(memory, len(list((process / "fd").iterdir())), disk / _MIB)
 

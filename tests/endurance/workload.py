@@ -4,7 +4,8 @@ The run has rounds of one fault each. A *window* is a set of keys that is used i
 rounds, and is then checked and deleted. So the checks need bounded time and memory, and each
 acknowledged write is read again after the next fault.
 
-A `Client` waits longer than any fault lasts, so an error from one fails the run.
+A `Client` waits longer than any fault lasts, so an error from one fails the run. The exception is a result
+that a purge has dropped before it arrived.
 """
 
 from __future__ import annotations
@@ -12,25 +13,26 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter, defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from itertools import count
+from itertools import combinations_with_replacement, count
 from typing import Any, Final, NamedTuple
 
 import pytest
 
 from mosaik import Client, DuplicateKey, GroupKey, MosaikError, Rejected
 from mosaik.coordination import KV, LeaseIsAlive, Lock, LockLease
-from mosaik.errors import CommandFailed, LeaseLost
+from mosaik.errors import CommandFailed, LeaseLost, ResultUnavailable
 from mosaik.machines.key_value import Delete, Get, Put
 from mosaik.state_machine.protocol.events import Event, Item
 from mosaik.testing import Cluster, ClusterNode, Recorder
 from mosaik.testing.linearizability import assert_linearizable
 from mosaik.testing.processes.process import RequestFailed
 from mosaik.transport.tls import TlsTransport
-from tests.endurance.machines import KEPT_PARCELS, Books, Ledger, store
+from tests.endurance.machines import FEES, KEPT_PARCELS, Books, Ledger, store
 from tests.endurance.member import LEDGER
+from tests.endurance.rows import RowModel
 from tests.testing.linearizability.key_value_model import KeyValueModel
 
 __all__ = ["TIMEOUT", "Mirror", "Site", "Workload", "connect", "until"]
@@ -51,6 +53,7 @@ _PROGRESS: Final = (
     "fenced writes",
     "timers",
     "tasks",
+    "writes of rows",
 )
 
 
@@ -110,16 +113,21 @@ def connect(cluster: Cluster, node: ClusterNode, key: GroupKey) -> Site:
 
 
 class Workload:
-    """Reads, writes, locks, watches, timers, tasks, indexes and failing commands.
+    """Reads, writes, locks, watches, timers, tasks, rows, indexes and failing commands.
 
     Attributes:
         sites: The clients. Set or replace them while there is neither `load` nor `watches`.
         counts: What was done and checked so far.
+        rows: What the ledger's accounts must hold.
+        has_purge: Whether the ledger is purged in this round.
     """
 
     def __init__(self, sites: int, seed: int) -> None:
         self.sites: list[Site] = []
         self.counts: Final[Counter[str]] = Counter()
+        self.rows: Final = RowModel(sites, seed)
+        self.has_purge = False
+        self._dropped_receipts = 0
         self._rng: Final = random.Random(seed)
         self._values: Final = (b"%d" % number for number in count())
         self._mirrors: Final = [Mirror() for _ in range(sites)]
@@ -205,30 +213,50 @@ class Workload:
                 await recorder.execute(site.node, self._choose_command(key), client=site.node.name)
                 self.counts["writes through members"] += 1
 
-    async def add(self, site: Site) -> int:
-        """Add to the ledger, and return the fee that the leader's code has charged."""
-        receipt = (await site.ledger.execute(Ledger.add())).result
-        self._totals.append(receipt.total)
-        self.counts["fees"] += receipt.fee
-        return receipt.fee
+    @contextmanager
+    def _unless_purged(self) -> Generator[None]:
+        """In a round with a purge, accept that an applied command has no result."""
+        try:
+            yield
+        except ResultUnavailable:
+            if not self.has_purge:
+                raise
+            self.counts["results purged"] += 1
+
+    async def add(self, site: Site) -> int | None:
+        """Add to the ledger, and return the fee that the leader's code has charged, if that is known."""
+        fee: int | None = None
+        with self._unless_purged():
+            total, fee = (await site.ledger.execute(Ledger.add())).result
+            self._totals.append(total)
+        self._dropped_receipts += fee is None
+        self.counts["fees"] += fee or 0
+        return fee
+
+    async def _execute(self, site: Site, command: object, counted_as: str) -> None:
+        with self._unless_purged():
+            await site.ledger.execute(command)
+        self.counts[counted_as] += 1
 
     async def _book(self, site: Site) -> None:
         draw = self._rng.random()
         label = next(self._values).decode()
-        if draw < 0.45:
+        if draw < 0.25:
             await self.add(site)
+        elif draw < 0.42:
+            await self._execute(site, self.rows.change(self.sites.index(site)), "writes of rows")
+        elif draw < 0.45:
+            await self._execute(site, Ledger.order_weighing(), "process tasks")
         elif draw < 0.65:
-            await site.ledger.execute(Ledger.order([label]))
-            self.counts["tasks"] += 1
+            await self._execute(site, Ledger.order([label]), "tasks")
         elif draw < 0.7:
-            with pytest.raises(DuplicateKey):
+            with self._unless_purged(), pytest.raises(DuplicateKey):
                 await site.ledger.execute(Ledger.order([label, label]))
             self.counts["duplicates refused"] += 1
         elif draw < 0.9:
-            await site.ledger.execute(Ledger.arm(self._rng.randrange(3)))
-            self.counts["timers"] += 1
+            await self._execute(site, Ledger.arm(self._rng.randrange(3)), "timers")
         else:
-            with pytest.raises(Rejected, match="refused on purpose"):
+            with self._unless_purged(), pytest.raises(Rejected, match="refused on purpose"):
                 await site.ledger.execute(Ledger.refuse())
 
     async def _hold_lock(self, site: Site) -> None:
@@ -254,6 +282,12 @@ class Workload:
             assert not last.is_held, f"the tokens {last.token} and {lease.token} overlap"
         self._last_lease = lease
         self.counts["locks"] += 1
+
+    async def start_background_work(self) -> None:
+        """Start a backfill and a process task, for the next fault to interrupt."""
+        site = self._rng.choice(self.sites)
+        await self._execute(site, Ledger.visit_all(), "backfills")
+        await self._execute(site, Ledger.order_weighing(), "process tasks")
 
     async def fail_command(self) -> None:
         """Execute a command that changes the state and raises."""
@@ -299,20 +333,31 @@ class Workload:
             assert acknowledged <= seen, f"a watch missed the values {acknowledged - seen}"
 
     async def check_ledger(self, migrations: int) -> Books:
-        """Check that each addition, timer, task and migration took effect once, and no failed command did."""
+        """Check that all work on the ledger took effect once, and no failed command did."""
         ledger, before = self.sites[0].ledger, self.counts["additions"]
-        total, timers = before + len(self._totals), self.counts["timers"]
-        assert sorted(self._totals) == list(range(before + 1, total + 1)), sorted(self._totals)
+        dropped, self._dropped_receipts = self._dropped_receipts, 0
+        total, timers = before + len(self._totals) + dropped, self.counts["timers"]
+        unseen = {*range(before + 1, total + 1)} - {*self._totals}
+        assert len(unseen) == dropped, sorted(self._totals)
         self.counts["additions"] = total
         self._totals.clear()
-        tasks = self.counts["tasks"]
+        tasks, weighings = self.counts["tasks"], self.counts["process tasks"]
+        backfills = self.counts["backfills"]
         async with asyncio.timeout(TIMEOUT):
             while (books := await ledger.query(Ledger.books())).fired < timers or (
-                books.migrations < migrations or books.shipped < tasks
+                books.migrations < migrations
+                or books.shipped < tasks
+                or books.weighed < weighings
+                or books.backfills < backfills
             ):
                 await asyncio.sleep(0.1)
         parcels = tasks, tasks, min(tasks, KEPT_PARCELS), 0
-        expected = Books(total, self.counts["fees"], timers, timers, 0, migrations, *parcels)
+        if books.fees - self.counts["fees"] in map(
+            sum, combinations_with_replacement(FEES, dropped)
+        ):
+            self.counts["fees"] = books.fees
+        work = weighings, sum(range(weighings + 1)), backfills
+        expected = Books(total, self.counts["fees"], timers, timers, 0, migrations, *parcels, *work)
         assert books == expected, f"{books} after {self.counts}"
         return expected
 
