@@ -226,10 +226,11 @@ class Workload:
     async def add(self, site: Site) -> int | None:
         """Add to the ledger, and return the fee that the leader's code has charged, if that is known."""
         fee: int | None = None
+        self._dropped_receipts += 1  # until it arrives
         with self._unless_purged():
             total, fee = (await site.ledger.execute(Ledger.add())).result
             self._totals.append(total)
-        self._dropped_receipts += fee is None
+            self._dropped_receipts -= 1
         self.counts["fees"] += fee or 0
         return fee
 
