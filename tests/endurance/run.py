@@ -29,7 +29,7 @@ from mosaik.errors import GroupError, VersionNotInForce, WrongKey
 from mosaik.machines.key_value import Get
 from mosaik.state_machine.protocol.calls import Command
 from mosaik.testing import Cluster, ClusterNode
-from mosaik.testing.processes.process import ProcessEvent, RequestFailed
+from mosaik.testing.processes.process import ProcessEvent
 from tests.endurance import machines, member, purges
 from tests.endurance.machines import CountingLedger, SortingLedger
 from tests.endurance.rows import Scan
@@ -175,7 +175,6 @@ class Run:
             lambda: all(_progress(node)["books"] == list(books) for node in self._cluster),
             f"every member has {books}",
         )
-        await asyncio.gather(*map(_read_under_lease, self._cluster))
         await asyncio.gather(*map(self._check_rows, self._cluster))
         pids = [node.process.pid for node in self._cluster]
         await until(lambda: not self._children.surplus(pids), "surplus child processes have ended")
@@ -230,7 +229,7 @@ class Run:
         assert size < _MAX_ROWS_MIB, f"the rows of {node.name} take {size:.1f} MiB"
 
     async def _wait_for_recovery(self) -> None:
-        """Wait until each member has a new item from every member's stream."""
+        """Wait until each member has a new item from every member's stream, and reads under a lease again."""
         cluster, now = self._cluster, time.monotonic()
 
         def hears_all(node: ClusterNode) -> bool:
@@ -238,6 +237,11 @@ class Run:
             return len(heard) == len(cluster.nodes)
 
         await until(lambda: all(map(hears_all, cluster)), "every member hears every producer")
+        before = {node: _leased_reads(node) for node in cluster}
+        await until(
+            lambda: all(_leased_reads(node) > before[node] for node in cluster),
+            "every member has served a read under a lease",
+        )
         await cluster.wait_online(timeout=TIMEOUT)
 
     async def _choose_victim(self, among: tuple[ClusterNode, ...]) -> tuple[ClusterNode, str]:
@@ -353,16 +357,6 @@ async def _roll_out(build: type[machines.Ledger], nodes: tuple[ClusterNode, ...]
 
 async def _close(site: Site) -> None:
     await asyncio.gather(site.keys.close(), site.ledger.close())
-
-
-async def _read_under_lease(node: ClusterNode) -> None:
-    """Read until a member needs no message for it. Under load, a slow one may always wait for a write."""
-    before, deadline = _leased_reads(node), time.monotonic() + TIMEOUT
-    while _leased_reads(node) == before:
-        assert time.monotonic() < deadline, f"{node.name} serves no read under a lease"
-        with suppress(RequestFailed):
-            await node.query(Get("any"))
-        await asyncio.sleep(0.02)
 
 
 def _leased_reads(node: ClusterNode) -> int:
