@@ -86,8 +86,8 @@ async def begin_purge(running: RunningGroup) -> int:
         raise Offline(f"the purge has not begun: {error}") from error
     if not running.host.activation.protocol.allows(PROTOCOL_0_12):
         raise VersionNotInForce(
-            "a purge needs mosaik 0.12 on every member. Upgrade or remove the others, and with "
-            "auto_upgrade = false, run `mosaik upgrade`"
+            "a purge needs mosaik 0.12 on every member. Upgrade the others, and start or remove "
+            "those that are down"
         )
     held = {"deletion": "retired values", "backfill": "the keys of deleted rows"}
     remains = [
