@@ -596,7 +596,9 @@ class Operator:
                 operation,
                 operations.GetStatus
                 | operations.GetSchema
+                | operations.ListTimers
                 | operations.ListTasks
+                | operations.FindTasks
                 | operations.GetPurge,
             )
             reply = await self._receive(contact, is_change=not is_read)

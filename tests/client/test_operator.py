@@ -345,6 +345,24 @@ async def test_slow_change_outlasts_the_timeout_and_an_interrupted_one_is_unknow
     assert started == [operations.Upgrade()], "the request is not repeated"
 
 
+async def test_interrupted_listing_is_no_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    started: asyncio.Queue[object] = asyncio.Queue()
+
+    async def never_finish(_: object, operation: object, sender: object) -> None:
+        started.put_nowait(operation)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(wire, "perform", never_finish)
+    async with member(Counter()) as node, operator_of(node) as operator:
+        listings: list[asyncio.Task[object]] = []
+        for call in operator.timers(), operator.tasks(), operator.tasks(function="mail"):
+            listings.append(asyncio.create_task(call))
+            await started.get()
+        await node.network.groups().close()
+        errors = await asyncio.gather(*listings, return_exceptions=True)
+    assert [type(each) for each in errors] == [DialError] * 3
+
+
 async def test_backup_holds_every_acknowledged_command(tmp_path: Path) -> None:
     async with member(Map(str, bytes)) as node, operator_of(node) as operator:
         await node.group.execute(Map.Insert("in the snapshot", b"x"))
