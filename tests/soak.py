@@ -42,6 +42,7 @@ STATE: Final = ROOT / ".soak"
 #: The time limit of one invocation, in seconds.
 LIMIT: Final = 45 * 60
 _KILLED_BACKENDS: Final = ("sqlite", "lmdb", "rocksdb", "postgres", "mariadb")
+_UPGRADED_BACKENDS: Final = (*_KILLED_BACKENDS, "mysql")
 
 
 class SoakPart(NamedTuple):
@@ -136,7 +137,7 @@ def _kill_encrypted(number: int) -> Mapping[str, int]:
 
 def _upgrade(number: int) -> Mapping[str, int]:
     """Upgrade from the previous release. Each backend has two rounds, the second with encryption."""
-    options = [_KILLED_BACKENDS[number // 2], *(["--encrypted"] if number % 2 else [])]
+    options = [_UPGRADED_BACKENDS[number // 2], *(["--encrypted"] if number % 2 else [])]
     return _counters_of("tests.golden.previous_release.upgrade", *options)
 
 
@@ -237,7 +238,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
     "upgrade": SoakPart(
         "an upgrade from the previous release on each backend, with a rollback halfway",
-        2 * len(_KILLED_BACKENDS),
+        2 * len(_UPGRADED_BACKENDS),
         _upgrade,
     ),
     "leases": SoakPart("25 faults of members that read under leases", 1, _campaign("leases")),

@@ -15,10 +15,12 @@ from contextlib import AsyncExitStack, asynccontextmanager, chdir, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import pytest
+
 from bench.commits import install, wrapper_of
 from bench.report import ROOT
 from mosaik import Consistency, GroupKey, Operator
-from mosaik.errors import GroupError
+from mosaik.errors import GroupError, VersionNotInForce
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import Process
 from tests.golden.previous_release import client, sole_node
@@ -29,6 +31,8 @@ from tests.waiting import until
 #: Release 0.11.0. `.ci/run` names the commit too.
 PREVIOUS = "1ccbbf4a"
 READ_LEASE = 0.2
+#: What the previous release quotes when it stops at a converted record.
+BARRIER = "<this data needs mosaik 0.12>"
 _WRAPPER = wrapper_of(Path())
 
 
@@ -92,10 +96,13 @@ class Deployment:
             )
             for key in (self.cluster.key, store_key)
         ]
+        self._settings = {node: dict(node.settings) for node in self.cluster}
         self._members: dict[ClusterNode, Release] = {}
         self._clients: dict[Process, Release] = {}
         #: The sources of the releases that have led. Each has left a timer with that key.
         self._leaders: set[str] = set()
+        #: The member whose data the previous release has refused.
+        self._refused: ClusterNode | None = None
 
     @asynccontextmanager
     async def running(self, members: Release, clients: dict[str, Release]) -> AsyncGenerator[None]:
@@ -130,9 +137,34 @@ class Deployment:
         if by_snapshot:
             for operator in self.operators:
                 await asyncio.gather(*(operator.snapshot(each.address) for each in others))
+        await self._resume(node, release, by_snapshot=by_snapshot)
+
+    async def fail_to_replace(self, node: ClusterNode, release: Release) -> None:
+        """Start a release that must refuse a member's data. The member then goes on without a repair."""
+        current = self._members[node]
+        await self._work([node])
+        await node.stop(timeout=TIMEOUT)
+        earlier = log_of(node)
+        await self._start(node, release)
+        await until(lambda: not node.is_running, TIMEOUT)
+        assert BARRIER in log_of(node).removeprefix(earlier)
+        self._refused = node
+        await self._resume(node, current, by_snapshot=False)
+
+    async def _start(self, node: ClusterNode, release: Release) -> None:
+        """Start a member with the settings that its release knows. A rollback leaves the file of rows."""
+        settings = node.settings
+        settings.update(self._settings[node])
+        if release.source == ROOT:
+            settings["network"] = settings["network"] | {"zone": node.name}
+            if node is not self.cluster.nodes[-1]:
+                settings["storage"] = settings["storage"] | {"rows": "file", "row_memory": 65536}
         with chdir(release.source):
             await node.start(timeout=TIMEOUT)
         self._members[node] = release
+
+    async def _resume(self, node: ClusterNode, release: Release, *, by_snapshot: bool) -> None:
+        await self._start(node, release)
         await _wait_online(node)
         await self._work([node])
         for operator in self.operators:
@@ -146,6 +178,8 @@ class Deployment:
     async def serve(self, *, leader: ClusterNode) -> None:
         """Have every client work through every member while this one leads, and then check everything."""
         await self.lead(leader)
+        if any(each.source != ROOT for each in self._members.values()):
+            await self._assert_new_operations_are_refused()
         await self._ask_clients("pause")
         await self._ask_clients("listen", senders=len(self._clients))
         self._leaders.add(str(self._members[leader].source))
@@ -183,6 +217,17 @@ class Deployment:
         await self._work(self.cluster)
         return all(before) and await terms() == before
 
+    async def _assert_new_operations_are_refused(self) -> None:
+        ledger, store = self.operators
+        for operation in (
+            ledger.purge,
+            store.purge,
+            lambda: ledger.pause_tasks("notify"),
+            lambda: ledger.retry_timer("any"),
+        ):
+            with pytest.raises(VersionNotInForce, match=r"needs mosaik 0\.12|older release"):
+                await operation()
+
     async def _assert_states_agree(self) -> None:
         """Each client finds on each member what was acknowledged, and all find the same."""
         states: set[str] = set()
@@ -205,6 +250,8 @@ class Deployment:
                 # Nor was there a difference earlier, or any other error.
                 errors = re.findall(r".* (?:ERROR|CRITICAL) mosaik.*", log_of(node))
                 intended = r"\(fail\) failed with LookupError|query receipt failed with KeyError"
+                if self._refused is node:
+                    intended += f"|{BARRIER}"
                 unexpected = [each for each in errors if not re.search(intended, each)]
                 assert not unexpected, unexpected[0]
 

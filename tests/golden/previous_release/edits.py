@@ -59,3 +59,15 @@ DEFAULT = edited(("limit: int = 5", "limit: int = 6"))
 STRUCT = edited(
     ("@dataclass\nclass Order", "class Order(Struct)"), imports="from msgspec import Struct"
 )
+BACKFILL = edited(
+    _declares('@backfill(over="orders")\n    def visit(self, key: int, row: Order) -> None: ...'),
+    _uses('self.context.start(Shop.visit(), key="visit")'),
+    imports="from mosaik import backfill",
+)
+RENAMES = edited(
+    ("    item: str\n", '    __tag__ = "Order"\n    name: Annotated[str, StoredAs("item")]\n'),
+    ("each.item", "each.name"),
+    ("dict[int, Sale]", 'Annotated[dict[int, Sale], StoredAs("orders")]'),
+    imports="from typing import Annotated\nfrom mosaik import StoredAs",
+    source=ORIGINAL.replace("Order", "Sale").replace("orders", "sales"),
+)

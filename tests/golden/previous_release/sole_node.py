@@ -33,7 +33,7 @@ def load(source: str) -> Any:
 
 @asynccontextmanager
 async def running(
-    directory: Path, shop: Any, **settings: Any
+    directory: Path, shop: Any, *, rows_on_disk: bool = False, **settings: Any
 ) -> AsyncGenerator[Group[Any, Any, Any]]:
     settings |= {"forward_timeout": 120, "query_timeout": 120}
     async with asyncio.timeout(300), Network("shop", data_dir=directory / "data") as network:
@@ -43,6 +43,8 @@ async def running(
         builder = builder.with_consensus_config(
             ConsensusConfig(bootstrap_expect=1, bootstrap_delay=0.01, **settings)
         )
+        if rows_on_disk:
+            builder = builder.with_row_storage("file")
         # Each snapshot prunes the whole log.
         async with builder.with_snapshots(SnapshotPolicy(keep=1)).join() as group:
             await group.when().online()

@@ -2,7 +2,7 @@
 
 import asyncio
 import shutil
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 from types import MappingProxyType
@@ -16,7 +16,7 @@ from mosaik.errors import AdditionNotInForce, GroupError, VersionNotInForce
 from mosaik.testing import Cluster
 from tests.golden.previous_release import edits, shop
 from tests.golden.previous_release.client import TIMEOUT
-from tests.golden.previous_release.deployment import Release
+from tests.golden.previous_release.deployment import BARRIER, Release
 from tests.golden.previous_release.sole_node import load, running
 from tests.platforms import needs_posix
 
@@ -44,7 +44,15 @@ async def leading(cluster: Cluster, machine: Any) -> AsyncGenerator[Group[Any, A
             yield group
 
 
-async def test_additions_are_refused_while_old_members_lack_them(
+async def import_and_operate(group: Group[Any, Any, Any], machine: Any, items: str) -> None:
+    """An import needs no other member, unlike the new operations."""
+    assert await group.execute_each(map(machine.place, items)) == len(items)
+    for operation in group.purge, lambda: group.retry_timer("any"):
+        with pytest.raises(VersionNotInForce, match=r"needs mosaik 0\.12 on every member"):
+            await operation()
+
+
+async def test_new_features_work_or_are_refused_beside_old_members(
     tmp_path: Path, old: Release
 ) -> None:
     cluster = Cluster(
@@ -56,7 +64,14 @@ async def test_additions_are_refused_while_old_members_lack_them(
     )
     async with cluster, cluster.client() as client:
         await client.execute(shop.Shop.place("first"))
-        for source in edits.INDEX, edits.FIELD, edits.TYPE, edits.KEY_TYPE, edits.TASK:
+        for source in (
+            edits.INDEX,
+            edits.FIELD,
+            edits.TYPE,
+            edits.KEY_TYPE,
+            edits.TASK,
+            edits.BACKFILL,
+        ):
             machine = load(source)
             async with leading(cluster, machine) as group:
                 with pytest.raises(AdditionNotInForce):
@@ -64,8 +79,17 @@ async def test_additions_are_refused_while_old_members_lack_them(
                 with pytest.raises(VersionNotInForce, match=r"run mosaik 0\.11"):
                     await group.upgrade()
 
-        await client.execute(shop.Shop.place("last"))
-        assert await client.query(shop.Shop.everything()) == "5 first last"
+        machine = load(edits.RENAMES)
+        async with leading(cluster, machine) as group:
+            await import_and_operate(group, machine, "ab")
+            while group.is_leader:
+                with suppress(GroupError):
+                    await group.transfer_leadership()
+            await import_and_operate(group, machine, "cd")
+            assert await group.query(machine.everything()) == "5 first a b c d"
+
+        await client.execute_each(map(shop.Shop.place, ["e", "last"]))
+        assert await client.query(shop.Shop.everything()) == "5 first a b c d e last"
         assert all(node.is_running for node in cluster)
 
 
@@ -77,6 +101,7 @@ class Case(NamedTuple):
         code: That with which the previous release returns.
         is_recorded: Whether the previous release has put the first of `deployed` in force.
         settings: Those of this release.
+        operation: What an operator does at the end.
     """
 
     deployed: list[str]
@@ -85,6 +110,7 @@ class Case(NamedTuple):
     read_leases: tuple[float, ...] = ()
     is_recorded: bool = True
     settings: Mapping[str, bool] = MappingProxyType({"auto_upgrade": False})
+    operation: Callable[[Group[Any, Any, Any]], Awaitable[object]] | None = None
 
 
 SERVES = "serves 5 now now later later"
@@ -97,6 +123,20 @@ CASES = {
     "converted with a field": Case(
         [edits.FIELD], edits.FIELD, STOPS, is_recorded=False, settings={}
     ),
+    "converted rows on disk": Case(
+        [edits.ORIGINAL], edits.ORIGINAL, STOPS, settings={"rows_on_disk": True}
+    ),
+    "rows on disk": Case(
+        [edits.ORIGINAL],
+        edits.ORIGINAL,
+        SERVES,
+        settings={"rows_on_disk": True, "auto_upgrade": False},
+    ),
+    "renames undone": Case([edits.RENAMES], edits.ORIGINAL, SERVES, is_recorded=False),
+    "timer retried": Case(
+        [edits.ORIGINAL], edits.ORIGINAL, SERVES, operation=lambda group: group.retry_timer("1")
+    ),
+    "purged": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, operation=lambda group: group.purge()),
     # The timers get the default that this release has recorded.
     "pending argument": Case([edits.ARGUMENT], edits.ARGUMENT_DEFAULT, SERVES, is_recorded=False),
     "pending argument undone": Case([edits.ARGUMENT], edits.ORIGINAL, SERVES, is_recorded=False),
@@ -133,12 +173,20 @@ async def leave_data(directory: Path, case: Case) -> list[Path]:
                 await group.execute(machine.use(), idempotency_key=str(number))
             for seconds in case.read_leases:
                 await group.reconfigure(read_lease=seconds)
+            if case.operation is not None:
+                await case.operation(group)
     shutil.copytree(log, snapshot)
     backup.mkdir()
     async with running(snapshot, load(case.deployed[-1]), **case.settings) as group:
         await group.snapshot()
         await group.backup(backup / "backup")
     return [log, snapshot, backup]
+
+
+def files_of(directory: Path) -> dict[Path, bytes]:
+    """Return a node's snapshots and files of rows."""
+    paths = [*directory.rglob("*.snap"), *directory.rglob("pages")]
+    return {path: path.read_bytes() for path in paths}
 
 
 async def test_previous_release_serves_data_correctly_or_stops(
@@ -150,6 +198,7 @@ async def test_previous_release_serves_data_correctly_or_stops(
     cases: dict[Path, Case] = {}
     for name, case in CASES.items():
         cases |= dict.fromkeys(await leave_data(tmp_path / name, case), case)
+    files = {at: files_of(at) for at in cases}
     outcomes = await old.visit("wait", {at: case.code for at, case in cases.items()})
     wrong = [
         f"{at}: {it}" for at, it in outcomes.items() if it.partition(":")[0] != cases[at].outcome
@@ -157,8 +206,9 @@ async def test_previous_release_serves_data_correctly_or_stops(
     assert not wrong, "\n".join(wrong)
 
     for directory, case in cases.items():
-        assert ("needs mosaik 0.12" in outcomes[directory]) == (not case.settings)
+        assert (BARRIER in outcomes[directory]) == directory.parent.name.startswith("converted")
         if case.outcome == STOPS:  # The attempt has done no harm: this release continues.
+            assert files_of(directory).items() >= files[directory].items(), directory
             machine = load(case.deployed[-1])
             async with running(directory, machine) as group:
                 assert " now now" in await group.query(machine.everything())

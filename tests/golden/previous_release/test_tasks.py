@@ -85,3 +85,17 @@ async def test_each_release_runs_the_tasks_of_the_other_until_they_are_converted
         await group.execute(shop.withdraw())
         await wait_for_tasks(group, 0, function="mail")
         assert await group.query(shop.everything()) == "first last new"
+
+
+async def test_on_failure_waits_for_the_conversion(tmp_path: Path, old: Release) -> None:
+    await old.visit("start", {tmp_path: SOURCE})
+    handler = "on_failure=lambda error, text: Shop.sent(text)"
+    shop = load(SOURCE.replace("attempts=1", f"attempts=1, {handler}"))
+    async with running(tmp_path, shop, auto_upgrade=False) as group:
+        await group.execute(shop.use())
+        await wait_for_tasks(group, 1, failed=True)
+        assert await group.query(shop.everything()) == ""
+        await group.upgrade()
+        assert await group.retry_failed_tasks("mail") == 1
+        await wait_for_tasks(group, 0, key="k")
+        assert await group.query(shop.everything()) == "bad"

@@ -11,7 +11,7 @@ import pytest
 
 from mosaik.errors import StorageMismatch
 from mosaik.testing import assert_replicas_agree, read_log
-from tests.golden.previous_release.client import trace_id_of
+from tests.golden.previous_release.client import TIMEOUT, trace_id_of
 from tests.golden.previous_release.deployment import (
     Deployment,
     Release,
@@ -57,12 +57,25 @@ async def upgrade(
 
         # No old member is left, but the old client is.
         await deployment.replace(third, new)
+        for operator in deployment.operators:
+            await operator.upgrade()
+        if rolls_back:
+            # It is too late now.
+            await deployment.fail_to_replace(first, old)
         await deployment.serve(leader=second)
         await assert_replicas_agree(deployment.cluster)
 
         receipts, _ = await first.query(Ledger.contents())
         traced = await first.query(Ledger.traced())
         notified = await first.query(Ledger.notifications())
+        assert await deployment.operators[0].pause_tasks("notify")
+        if rolls_back:
+            # Every member rewrites the store that the old release has created.
+            assert not (await deployment.operators[0].purge()).outstanding
+            for node in deployment.cluster:
+                await node.wait_online(timeout=TIMEOUT)
+                kept, _ = await node.query(Ledger.contents(), timeout=TIMEOUT)
+                assert kept == receipts
     assert {Path(source) for _, source in notified} == {old.source, new.source}
     pairs = {(each.payment.payer, Path(each.leader)) for each in receipts}
     assert pairs == {(client, leader.source) for client in clients for leader in (old, new)}
