@@ -24,6 +24,7 @@ from tests.golden import RECORDED, RELEASE
 from tests.golden.background import record_background
 from tests.golden.frames import list_frames
 from tests.golden.interface import list_commands, list_names, list_settings
+from tests.golden.large_tables import record_large_tables
 from tests.golden.messages import list_samples
 from tests.golden.nodes import VARIANTS, encryption_options, record_node, write_keys
 from tests.storage.golden import make as stores
@@ -57,6 +58,7 @@ def _record_nodes(archive: Path) -> None:
             command = ["log", "backup", "sqlite", f"{variant}.backup", "--data-dir", variant]
             assert mosaik([*command, *encryption_options(variant)]) == 0
         asyncio.run(record_background(Path("background")))
+        asyncio.run(record_large_tables(Path("large-tables")))
         with tarfile.open(archive, "w:xz") as file:
             for name in sorted(os.listdir()):
                 file.add(name, filter=_without_owner)

@@ -15,6 +15,7 @@ from mosaik.errors import StorageMismatch
 from mosaik.groups.credential import Credential
 from tests.golden import RECORDED, RELEASE, unpack
 from tests.golden.background import check_background
+from tests.golden.large_tables import RowPlace, check_large_tables
 from tests.golden.messages import codecs, library_modules, show
 from tests.golden.nodes import VARIANTS, check_history_limits, check_node, restore_node
 from tests.golden.record import LISTINGS
@@ -96,6 +97,14 @@ def test_recorded_backup_restores_its_state(variant: str) -> None:
 @pytest.mark.parametrize("unpacked", sorted(RELEASES), indirect=True)
 def test_recorded_node_keeps_its_tasks_index_and_failed_timers() -> None:
     asyncio.run(check_background(Path("background")))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("unpacked")
+@pytest.mark.parametrize("unpacked", sorted(RELEASES - {"release-0.11"}), indirect=True)
+@pytest.mark.parametrize("rows", ["file", "memory"])
+def test_recorded_node_completes_its_backfills_and_kept_commands(rows: RowPlace) -> None:
+    asyncio.run(check_large_tables(Path("large-tables"), rows))
 
 
 @pytest.mark.usefixtures("unpacked")
