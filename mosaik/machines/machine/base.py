@@ -24,7 +24,13 @@ from mosaik.machines.machine.declarations.local import LocalValues
 from mosaik.machines.machine.declarations.running import track
 from mosaik.machines.machine.declarations.schedule import check_key
 from mosaik.machines.machine.declarations.state import RUNNER, StateDescriptor
-from mosaik.machines.machine.declarations.tasks import Task, TaskMethod, inherited_tasks, methods_of
+from mosaik.machines.machine.declarations.tasks import (
+    Task,
+    TaskMethod,
+    inherited_tasks,
+    methods_of,
+    warn_of_unlisted_tasks,
+)
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
 from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
@@ -419,6 +425,7 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
         from mosaik.machines.machine.replication.kind import EffectsKind
 
         self.__require_immutable_settings()
+        warn_of_unlisted_tasks(type(self))
         return EffectsKind(self, self._mosaik_runner)
 
     def apply(self, command: Command[Any], context: ApplyContext) -> Any:

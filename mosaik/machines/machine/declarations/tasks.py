@@ -8,7 +8,9 @@ timers do.
 from __future__ import annotations
 
 import inspect
+import logging
 import os
+import sys
 from collections.abc import Awaitable, Callable
 from functools import partial, update_wrapper
 from math import ceil, inf
@@ -36,6 +38,8 @@ from mosaik.machines.machine.tasks.retry import Retry
 from mosaik.primitives.entry import InternalCommand
 from mosaik.schema.calls.names import TASK_PREFIX
 from mosaik.state_machine.protocol.calls import Command
+
+log = logging.getLogger("mosaik.groups")
 
 P = ParamSpec("P")
 R = TypeVar("R", bound=Command[Any] | Awaitable[Command[Any] | None] | None)
@@ -84,9 +88,13 @@ class TaskMethod(Method):
         self.is_async: Final = inspect.iscoroutinefunction(function)
         self.result = None
 
+    @property
+    def is_listed(self) -> bool:
+        return hasattr(self, "call")
+
     def declare_for(self, machine: type) -> None:
         """Create the struct of its calls. That waits for a machine, whose types may follow the function."""
-        if not hasattr(self, "call"):
+        if not self.is_listed:
             self.owner = scope_of_function(inspect.unwrap(self.function), machine)
             parameters = self._declare_arguments(f"task {self.task_name}")
             self.call = self._define_call(self.task_name, parameters)
@@ -249,6 +257,22 @@ def methods_of(tasks: Any, where: str) -> dict[str, TaskMethod]:
                 f"{where}: two tasks are named {method.task_name!r}; give one of them another name="
             )
     return methods
+
+
+def warn_of_unlisted_tasks(machine: type) -> None:
+    """Log each periodic task in a machine's module that no machine lists. Others fail in `enqueue`."""
+    for each in [*getattr(sys.modules.get(machine.__module__), "__dict__", {}).values()]:
+        # `isinstance` would evaluate a lazy proxy, such as Django's settings.
+        if (
+            Task in type(each).__mro__
+            and each._method.options.period
+            and not each._method.is_listed
+        ):
+            log.warning(
+                "the periodic task %s never runs; add it to tasks=[...] in the class statement of %s",
+                each._method.task_name,
+                machine.__name__,
+            )
 
 
 def inherited_tasks(listed: dict[type, dict[str, TaskMethod]]) -> dict[str, TaskMethod]:

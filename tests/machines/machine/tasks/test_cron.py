@@ -115,3 +115,22 @@ def test_invalid_option_is_refused_at_the_declaration(
 ) -> None:
     with pytest.raises(ConfigError, match=message):
         scheduled(**options)
+
+
+def test_periodic_task_that_no_machine_lists_is_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    @task(cron="0 3 * * *")
+    async def forgotten(run: TaskRun) -> None: ...
+
+    monkeypatch.setitem(globals(), "forgotten", forgotten)
+    MachineHarness(scheduled(every=60))
+    assert "the periodic task forgotten never runs" in caplog.text
+
+    class Other(Bare, tasks=[forgotten]):
+        pass
+
+    caplog.clear()
+    for machine in Other, scheduled(every=60):
+        MachineHarness(machine)
+    assert "never runs" not in caplog.text
