@@ -647,8 +647,8 @@ class AdditionNotInForce(VersionNotInForce, CommandFailed):
     def of(cls, reason: str) -> AdditionNotInForce:
         """Return the error for a ``reason`` that names the addition, as in "it stores Order.note"."""
         return cls(
-            f"not applied: {reason}, which is not in force yet. Restart every member with the new "
-            "code. Then group.upgrade() puts it in force, or says what blocks it"
+            f"not applied: {reason}, which is not in force yet. Once every member has the new code, "
+            "`mosaik upgrade` or group.upgrade() puts it in force, or says what blocks it"
         )
 
 

@@ -21,7 +21,7 @@ from typing import Final, Self
 
 import msgspec
 
-from mosaik.errors import CommandFailed, MosaikError, Rejected, RemoteTraceback
+from mosaik.errors import CommandFailed, MosaikError, Rejected, RemoteTraceback, VersionNotInForce
 from mosaik.state_machine.protocol.calls import describe_error
 
 MAX_FRAMES_BYTES: Final = 4096
@@ -54,7 +54,7 @@ class ErrorSite(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 def is_unexpected(error: BaseException) -> bool:
     """Return False for a query's rejection, and for mosaik's own refusal of a query."""
-    if isinstance(error, Rejected):
+    if isinstance(error, Rejected | VersionNotInForce):
         return False
     is_refusal = isinstance(error, MosaikError) and not isinstance(error, CommandFailed)
     return not is_refusal or bool(_application_frames(error))

@@ -9,11 +9,17 @@ from typing import Any
 import pytest
 
 from mosaik import BatchRejected, Machine, Operator, Rejected, TaskRun, command, query, task
-from mosaik.errors import CodecError, MosaikError, RemoteTraceback, TimeLimitExceeded
+from mosaik.errors import (
+    AdditionNotInForce,
+    CodecError,
+    MosaikError,
+    RemoteTraceback,
+    TimeLimitExceeded,
+)
 from mosaik.groups import TaskReport
 from mosaik.machines import Counter
 from mosaik.machines.machine.tasks import lifecycle
-from mosaik.state_machine.protocol.error_site import MAX_FRAMES_BYTES, format_frames
+from mosaik.state_machine.protocol.error_site import MAX_FRAMES_BYTES, format_frames, is_unexpected
 from tests.client.member import KEY, Member, member
 
 OPS = KEY.issue("ops", role="operator")
@@ -152,3 +158,12 @@ def test_frames_follow_groups_and_causes_but_no_cycle_or_suppressed_context() ->
     assert format_frames(outer).count(", in look_up") == 1
     outer.__cause__ = None
     assert format_frames(outer) == ""
+
+
+@pytest.mark.parametrize(("cls", "is_bug"), [(AdditionNotInForce, False), (CodecError, True)])
+def test_error_in_a_query_is_a_bug_unless_it_awaits_an_upgrade(
+    cls: type[Exception], is_bug: bool
+) -> None:
+    with pytest.raises(cls) as caught:
+        raise cls("raised below the application's code")
+    assert is_unexpected(caught.value) == is_bug

@@ -148,8 +148,8 @@ class MachineCode:
             return None
         return VersionNotInForce(
             f"not applied: {type(request).__name__} with these arguments needs version {required} of "
-            f"{self._name}, but version {in_force} is in force. Restart every member with the "
-            "new code. Then group.upgrade() puts it in force, or names the members that block it"
+            f"{self._name}, but version {in_force} is in force. Once every member has the new code, "
+            "`mosaik upgrade` or group.upgrade() puts it in force, or names the members that block it"
         )
 
 
