@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import timedelta
 from textwrap import wrap
 from typing import TYPE_CHECKING, Final
 
@@ -231,7 +232,7 @@ class ProgressBar:
         self._bar = bar
         self._task = bar.add_task(label, total=total) if bar is not None else None
         self._completed = 0
-        self._printed_at = time.monotonic()
+        self._started_at = self._printed_at = time.monotonic()
 
     def __call__(self, count: int) -> None:
         """Advance by the number of units completed since the previous call."""
@@ -241,7 +242,15 @@ class ProgressBar:
         elif (now := time.monotonic()) - self._printed_at >= _LINE_INTERVAL:
             self._printed_at = now
             of_total = "" if self._total is None else f" of {self._total:,}"
-            self.print(f"{self.label}: {self._completed:,}{of_total} {self._unit}")
+            self.print(
+                f"{self.label}: {self._completed:,}{of_total} {self._unit}{self._time_left(now)}"
+            )
+
+    def _time_left(self, now: float) -> str:
+        if self._total is None or not 0 < self._completed < self._total:
+            return ""
+        seconds = (now - self._started_at) * (self._total / self._completed - 1)
+        return f", about {timedelta(seconds=round(seconds))} left"
 
     def print(self, line: str) -> None:
         """Print a line to standard error without garbling the bar."""
