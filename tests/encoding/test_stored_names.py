@@ -139,6 +139,7 @@ def written_by(code: Any) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("head", HEADS)
 def test_renamed_code_writes_the_same_bytes_and_reads_the_old_ones(head: str) -> None:
     old, new = releases(SHOP.replace("HEAD", head))

@@ -305,6 +305,7 @@ def test_code_whose_type_excludes_the_pending_default_of_a_timer_is_refused() ->
     assert harness.query(both.Shop.everything()) == ["timer"]
 
 
+@pytest.mark.slow
 def test_timer_keeps_its_pending_default_under_a_running_leader_with_another_type() -> None:
     with rollout() as group:
         first, second, third = group.nodes

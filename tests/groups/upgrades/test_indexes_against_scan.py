@@ -213,6 +213,7 @@ def check_unfinished_builds(builds: int) -> None:
     assert interleaved > 4 * builds
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("sliced")
 def test_index_that_is_built_between_commands_equals_a_scan() -> None:
     check_unfinished_builds(40)

@@ -247,6 +247,7 @@ async def test_error_in_the_check_fails_the_upgrade_and_not_the_leader(nodes: No
     await group.run(node, "self.limit = 3")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_stopped_backfill_holds_up_a_version_until_an_operator_acts(
     nodes: Nodes, is_cancelled: bool

@@ -216,6 +216,7 @@ def test_name_of_a_deleted_part_returns_only_with_its_type() -> None:
     assert harness.query(back.Shop.everything()) == ["", "?"]
 
 
+@pytest.mark.slow
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("names", [("pager", "fax"), ("fax", "pager")])
 @pytest.mark.parametrize(

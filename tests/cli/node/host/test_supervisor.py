@@ -305,6 +305,7 @@ def test_member_serves_the_server_that_a_terminated_shell_has_left(host: Host) -
     assert host.finish() == 128 + signal.SIGTERM
 
 
+@pytest.mark.slow
 @needs_signals
 def test_killed_member_stops_the_command_and_fails_the_node(host: Host) -> None:
     host.start(command=["sleep", "200"])

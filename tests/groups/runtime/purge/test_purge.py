@@ -286,6 +286,7 @@ async def test_corrupt_new_snapshot_deletes_nothing(
     assert not holders(nodes.directory)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", BACKENDS)
 async def test_rewrite_without_room_is_reported_and_group_serves(
     nodes: Nodes, backend: str, monkeypatch: pytest.MonkeyPatch
@@ -298,6 +299,7 @@ async def test_rewrite_without_room_is_reported_and_group_serves(
     assert not group._running.activity.counters.store_failures
 
 
+@pytest.mark.slow
 async def test_rewrite_that_fails_with_closed_engine_is_repeated_later(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -327,6 +329,7 @@ async def test_copies_that_may_hold_commands_are_named_and_kept(nodes: Nodes) ->
         assert any(path.name in each for each in member.remains)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("backend", BACKENDS)
 async def test_purged_encrypted_store_restarts_without_another_turn(
     nodes: Nodes, backend: str

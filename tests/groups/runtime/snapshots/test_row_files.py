@@ -119,6 +119,7 @@ async def test_deleted_directory_loses_nothing(node: Node) -> None:
     await node.compare()
 
 
+@pytest.mark.slow
 async def test_checkpoint_of_another_history_is_deleted(node: Node) -> None:
     await node.stop()
     copy = shutil.copytree(node.directory, node.directory.with_name("copy"))
@@ -172,6 +173,7 @@ async def test_command_that_swallows_a_bad_page_runs_again(node: Node) -> None:
     await until(lambda: len([*node.rows.glob("*/*")]) == 1)
 
 
+@pytest.mark.slow
 async def test_bad_page_during_the_replay_is_rebuilt(node: Node) -> None:
     await node.checkpoint()
     await node.write(3)
@@ -202,6 +204,7 @@ async def test_weak_query_sees_no_earlier_state_during_a_rebuild(node: Node) -> 
     assert await node.group.query(Shop.digest(), consistency="weak") == node.model.digest()
 
 
+@pytest.mark.slow
 async def test_migration_that_swallows_a_bad_page_runs_again(node: Node) -> None:
     faults = [node.corrupt_and_report_late]
 
@@ -332,6 +335,7 @@ async def test_corrupt_file_that_is_still_open_takes_no_room(node: Node) -> None
     assert not os.fstat(file._descriptor).st_size
 
 
+@pytest.mark.slow
 async def test_leader_that_replays_its_log_after_a_bad_page_hands_over(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -44,6 +44,7 @@ async def run_next(harness: Harness) -> datetime:
     return SCRIPT.runs[-1][1].scheduled_at
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("zone", "hour", "moved"),
     [
