@@ -33,7 +33,7 @@ async def test_old_member_of_a_purged_group_stops_although_it_has_a_peer(
         with chdir(old.source):
             await node.start(timeout=TIMEOUT)
         await until(lambda: not node.is_running, TIMEOUT)
-        assert "cannot be restored" in log_of(node)
+        assert "its layout has version 4, not 3; upgrade mosaik" in log_of(node)
         await node.start(timeout=TIMEOUT)
         await node.wait_online(timeout=TIMEOUT)
         assert await node.query(Map.Get("key"), strong=False) == "value"

@@ -30,6 +30,7 @@ from mosaik._util.threads import LastingExecutor
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
+from mosaik.groups.runtime.machine.purge_record import PurgeRecord
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row, without_purged
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.state_machine.protocol.isolation import Isolation
@@ -37,7 +38,9 @@ from mosaik.state_machine.protocol.state_machine import Hasher, internals_of
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import BLOCK_SIZE
 
-_VERSION: Final = 3
+_VERSION: Final = 4
+#: Version 4 adds the row of a purge. A snapshot without one keeps the version that mosaik 0.11 reads.
+_UNPURGED_VERSION: Final = 3
 #: The bytes in a chunk of sessions, and those that pass to a restoring thread at once.
 _BATCH_BYTES: Final = 256 * 1024
 #: The most chunks that pass from the encoding thread to the loop at once.
@@ -120,7 +123,8 @@ class Capture:
         return batch
 
     def _encode(self) -> Iterator[bytes]:
-        yield _version_codec.encode(_VERSION)
+        is_purged = any(isinstance(row, PurgeRecord) for row in self._sessions)
+        yield _version_codec.encode(_VERSION if is_purged else _UNPURGED_VERSION)
         if self._sessions:
             yield from map(_rows_codec.encode, self._rows())
         yield END_OF_SESSIONS
@@ -274,7 +278,7 @@ def decode_sessions(chunks: Iterable[bytes]) -> list[SessionState]:
     """Read the chunks that precede those of the state machine."""
     remaining = iter(chunks)
     version = _version_codec.decode(next(remaining, b""))
-    if version != _VERSION:
+    if version not in (_UNPURGED_VERSION, _VERSION):
         remedy = "upgrade mosaik" if version > _VERSION else "no release of mosaik wrote it"
         raise CodecError(f"its layout has version {version}, not {_VERSION}; {remedy}")
     sessions: list[SessionState] = []
