@@ -73,6 +73,7 @@ async def test_each_release_runs_the_tasks_of_the_other_until_they_are_converted
         with pytest.raises(VersionNotInForce, match="mosaik upgrade"):
             await group.pause_tasks("mail")
         assert [each.cron for each in await group.tasks(function="report")] == [""]
+        assert "cron of task report" in (await group.inspect()).pending_changes[0]
 
     assert await old.visit("wait", {tmp_path: SOURCE}) == {tmp_path: "serves first new"}
 
@@ -95,6 +96,7 @@ async def test_on_failure_waits_for_the_conversion(tmp_path: Path, old: Release)
         await group.execute(shop.use())
         await wait_for_tasks(group, 1, failed=True)
         assert await group.query(shop.everything()) == ""
+        assert "on_failure of task mail" in (await group.inspect()).pending_changes[0]
         await group.upgrade()
         assert await group.retry_failed_tasks("mail") == 1
         await wait_for_tasks(group, 0, key="k")

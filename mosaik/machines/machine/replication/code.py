@@ -32,6 +32,7 @@ from mosaik.machines.machine.replication.default_edits import (
 )
 from mosaik.machines.machine.sweeps.planning import describe_lost_mark
 from mosaik.machines.machine.sweeps.store import SweepKind, sweeps_in
+from mosaik.machines.machine.tasks.cron import Cron
 from mosaik.primitives.machine_record import MachineRecord, with_protocol
 from mosaik.schema.calls.compare import command_names, compare_calls
 from mosaik.schema.calls.defaults import call_defaults
@@ -166,8 +167,17 @@ class RowsCode(MachineCode):
         differences = compare(self._name, old, own, recorded.history, version)
         changes = [refuse_lost_class(each) or judge(each, version, flaw) for each in differences]
         if not is_typed(record):
-            changes += [addition(_CONVERSION), *edited_fingerprints(state, schema, record)]
+            changes += [self._conversion(), *edited_fingerprints(state, schema, record)]
         return [*changes, *edited_defaults(state, schema)]
+
+    def _conversion(self) -> SchemaChange:
+        """Return the conversion, with the options of tasks that have no effect before it."""
+        tasks = self._definition.tasks
+        by_calendar = [name for name, it in tasks.items() if isinstance(it.options.period, Cron)]
+        waiting = [f"cron of task {name}" for name in by_calendar]
+        waiting += [f"on_failure of task {name}" for name in self._definition.failure_handlers]
+        advice = f"These have no effect without it: {', '.join(waiting)}" if waiting else ""
+        return addition(_CONVERSION)._replace(advice=advice)
 
     def _compare_commands(
         self, recorded: dict[str, str], version: int, in_force: int
