@@ -559,7 +559,7 @@ class Group(Generic[C, Q, R]):
         """Put the machine version and the additions that every member has in force. Any member may call this.
 
         It is needed only if a member sets ``auto_upgrade=False``; see `ConsensusConfig`. It cannot
-        be undone: afterwards, older code stops with `GroupMismatch`, unless only commands were added.
+        be undone: afterwards, older code may stop with `GroupMismatch`, as it does after a new field.
         Calling it again is harmless.
 
         It waits for as long as the leader checks rows, runs `Machine.migrate`, builds indexes and deletes

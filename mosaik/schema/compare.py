@@ -73,6 +73,7 @@ class Kind(Enum):
     VALUE_RESERVED = auto()
     TAG_RESERVED = auto()
     OPTIONS_CHANGED = auto()
+    INDEX_ADDED = auto()
     INDEX_REMOVED = auto()
     INDEX_CHANGED = auto()
     INDEX_MISUSED = auto()
@@ -161,7 +162,9 @@ class _Comparison:
             else:
                 kind = Kind.UNMARKED if may_be_renamed else Kind.ATTRIBUTE_REMOVED
                 yield Change(kind, self._name(name, before), name, _retiring_line(name, before))
-        yield from (Change(Kind.ADDED, self._name(name, new[name])) for name in added)
+        for name in added:
+            kind = Kind.ADDED if new[name].index is None else Kind.INDEX_ADDED
+            yield Change(kind, self._name(name, new[name]))
 
     def _attribute(self, name: str, old: Attribute, new: Attribute) -> Iterator[Change]:
         subject = self._name(name, old)

@@ -12,7 +12,7 @@ from mosaik.schema.recorded import is_pinned, is_typed, read_record
 
 _MAX_LISTED: Final = 20
 _VERBS: Final = {
-    **dict.fromkeys((Kind.ADDED, Kind.FIELD_ADDED), "adds"),
+    **dict.fromkeys((Kind.ADDED, Kind.FIELD_ADDED, Kind.INDEX_ADDED), "adds"),
     **dict.fromkeys(
         (Kind.REMOVED, Kind.ATTRIBUTE_REMOVED, Kind.INDEX_REMOVED, Kind.RETIRED), "removes"
     ),

@@ -37,6 +37,7 @@ _RULES: Final = {
     Kind.WIDENED: _Rule(Verdict.ADDITION, "{new} in {subject}", ends_rollback=True),
     Kind.ROOM_ADDED: _Rule(Verdict.ADDITION, "room for other attributes in {subject}"),
     Kind.OPTIONS_CHANGED: _Rule(Verdict.ADDITION, _CHANGED),
+    Kind.INDEX_ADDED: _Rule(Verdict.ADDITION, "{subject}"),
     Kind.INDEX_CHANGED: _Rule(Verdict.ADDITION, _CHANGED, "It will be built again"),
     Kind.REMOVED: _Rule(Verdict.NARROWING, "{subject} was removed", "No stored value may need it"),
     Kind.NARROWED: _Rule(Verdict.NARROWING, _CHANGED, "The stored values must allow that"),

@@ -72,7 +72,7 @@ EDITS: dict[str, tuple[dict[str, str], str]] = {
     "command": (REFUND, "addition      command Shop.refund"),
     "index": (
         {"= {}": '= {}\n    by: Annotated[Table[str, str], IndexOf("orders", "fax", unique=True)]'},
-        "addition      index Shop.by (ends the way back)",
+        "addition      index Shop.by",
     ),
     "argument": ({"= 1)": "= 1, rush: bool = False)"}, "addition      argument Shop.put(rush)"),
     "request": (

@@ -254,7 +254,7 @@ async def upgrade(operator: Operator, as_json: bool) -> None:
 
     This is needed only with auto_upgrade = false, or to repeat a migration that failed. It waits until the
     migration has ended and the indexes are built, and shows their progress. It cannot be undone: afterwards,
-    a node refuses older code, unless only commands were added.
+    a node may refuse older code, if `mosaik status` says that a change ends the way back.
     """
     # The upgrade succeeds only if all members have the same changes, so any of them can list those.
     recorded = (await operator.status()).pending_changes

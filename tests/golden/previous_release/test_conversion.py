@@ -183,3 +183,16 @@ async def test_mixed_group_bootstraps_grows_and_can_go_back_until_it_is_upgraded
             await serve(second)
     finally:
         await cluster.kill()
+
+
+async def test_new_index_does_not_end_the_way_back(tmp_path: Path) -> None:
+    original = load(edits.ORIGINAL)
+    async with running(tmp_path, original) as group:
+        await group.execute(original.place("tea"))
+    async with running(tmp_path, load(edits.INDEX), auto_upgrade=False) as group:
+        assert (await group.inspect()).pending_changes == ("index Shop.by_item",)
+        await group.upgrade()
+    original = load(edits.ORIGINAL)
+    async with running(tmp_path, original) as group:
+        await group.execute(original.place("jam"))
+        assert await group.query(original.everything()) == "5 tea jam"
