@@ -201,6 +201,11 @@ def is_model(cls: Any) -> bool:
     return isinstance(cls, type) and hasattr(cls, "__pydantic_fields_set__")
 
 
+def uses_enum_values(cls: Any) -> bool:
+    """Return True for a model that holds the values of enums in place of their members."""
+    return is_model(cls) and bool(cls.model_config.get("use_enum_values"))
+
+
 def is_attrs_class(cls: Any) -> bool:
     """Return True for a class that attrs has defined."""
     return isinstance(cls, type) and hasattr(cls, "__attrs_attrs__")

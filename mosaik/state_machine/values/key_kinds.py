@@ -7,7 +7,7 @@ all of them or none, so `Table.range` refuses it.
 from collections.abc import Iterable, Iterator
 from datetime import date, datetime
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, EnumType
 from functools import lru_cache
 from typing import Any, Final, Literal, get_args
 from uuid import UUID
@@ -48,21 +48,26 @@ def kinds_in(key: Any, path: tuple[int, ...] = ()) -> KeyKinds:
     return kinds
 
 
-def declared_kinds(of: Any) -> KeyKinds:
+def declared_kinds(of: Any, *, with_enum_values: bool) -> KeyKinds:
     """Return the kinds that keys of a type can have, or none if the type does not say."""
-    return frozenset(_declared(of, ()) if has_places(of, in_table=True) else ())
+    return frozenset(_declared(of, (), with_enum_values) if has_places(of, in_table=True) else ())
 
 
-def _declared(of: Any, path: tuple[int, ...]) -> Iterator[tuple[tuple[int, ...], str]]:
+def _declared(
+    of: Any, path: tuple[int, ...], with_enum_values: bool
+) -> Iterator[tuple[tuple[int, ...], str]]:
     for member in map(bare_type, union_members(bare_type(of))):
         cls, arguments = class_in(member), get_args(member)
-        if cls is Literal:
-            for value in arguments:
+        if cls is Literal or isinstance(member, EnumType):
+            for value in arguments or class_in(member).__members__.values():
                 yield from kinds_in(value, path)
+                if with_enum_values and isinstance(value, Enum):
+                    yield from kinds_in(value.value, path)
         elif member is not None and (kind := _kind_of(cls)):
             yield path, kind
             for position, item in enumerate(arguments):
-                yield from _declared(arguments[0] if item is ... else item, (*path, position))
+                declared = arguments[0] if item is ... else item
+                yield from _declared(declared, (*path, position), with_enum_values)
 
 
 def require_kinds(name: str, bound: object, samples: Iterable[KeyKinds]) -> None:

@@ -8,15 +8,17 @@ from enum import Enum
 from fractions import Fraction
 from itertools import product
 from math import inf, nan
-from typing import Any, Final, cast
+from typing import Annotated, Any, Final, cast
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
+from pydantic import BaseModel
 
-from mosaik import Machine, Table
+from mosaik import IndexOf, Machine, Table, query
 from mosaik.errors import ConfigError
 from mosaik.state_machine.values.keys import place_of, table_place_of
+from mosaik.testing import MachineHarness
 from tests.machines.machine.evaluation.replicas import Replicas
 from tests.state_machine.values.everyday import Plan
 
@@ -121,8 +123,53 @@ def test_range_takes_each_declared_kind_whatever_the_rows_are() -> None:
         assert [*table.range(prefix=("a",))] == []
         assert [*table.range(start=(0.5, None), stop=(1, inf))] == [((1, 2), 0)]
 
-    Replicas(a=(Table[tuple[int | str, int], int], {(1, 2): 0})).read(lambda it: check(it.a))
+    declared: Any = Table[tuple[int | str, int], int]
+    for of in declared, declared | None:
+        Replicas(a=(of, Table({(1, 2): 0}))).read(lambda it: check(it.a))
     check(Table({(1, 2): 0, ("b", 1): 0}))
+
+
+def test_empty_index_takes_an_enum_value_only_if_its_records_hold_values() -> None:
+    class Stage(Enum):
+        OPEN = "open"
+
+    class WithValue(BaseModel, use_enum_values=True):
+        stage: Stage
+
+    class WithMember(BaseModel):
+        stage: Stage
+
+    class Shop(Machine, name="shop"):
+        values: Table[int, WithValue]
+        members: Table[int, WithMember]
+        by_value: Annotated[Table[tuple[Stage, int], int], IndexOf("values", "stage")]
+        by_member: Annotated[Table[tuple[Stage, int], int], IndexOf("members", "stage")]
+
+        @query
+        def count(self, index: str) -> int:
+            return len([*getattr(self, index).range(prefix=("open",))])
+
+    harness = MachineHarness(Shop)
+    assert harness.query(Shop.count("by_value")) == 0
+    with pytest.raises(TypeError, match="has text where the keys have a member of an enum"):
+        harness.query(Shop.count("by_member"))
+
+
+def test_migration_of_an_empty_table_takes_a_bound_of_the_earlier_type() -> None:
+    class Shop(Machine, name="shop", version=2):
+        orders: Table[str, int]
+        is_migrated: bool = False
+
+        def migrate(self, version: int) -> None:
+            earlier: Any = self.orders
+            self.orders = Table({str(key): value for key, value in earlier.range(start=100)})
+            self.is_migrated = True
+
+        @query
+        def is_ready(self) -> bool:
+            return self.is_migrated
+
+    assert MachineHarness(Shop).query(Shop.is_ready())
 
 
 def test_decimal_is_sorted_exactly_among_the_other_numbers() -> None:

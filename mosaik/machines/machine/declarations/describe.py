@@ -40,6 +40,7 @@ from mosaik.encoding.records import (
     retired_of,
     since_of,
     stored_member_name,
+    uses_enum_values,
 )
 from mosaik.encoding.registered import CONVERTERS
 from mosaik.encoding.text_classes import text_classes_of
@@ -115,7 +116,7 @@ class _Describer:
         self._tags: dict[Any, str] = {}
         #: The class whose fields are being described.
         self._owner: Any = None
-        models = [*filter(_uses_enum_values, state.tags)]
+        models = [*filter(uses_enum_values, state.tags)]
         inner = (class_in(part) for cls in models for _, part in annotations_within(cls))
         #: The option of a model also applies to the other kinds of records within it.
         self._with_enum_values = {
@@ -255,10 +256,6 @@ class _Describer:
     def _values_of(self, of: Type) -> list[EnumValue]:
         enums = (tag for cls, tag in self._tags.items() if issubclass(cls, Enum))
         return [EnumValue(tag) for tag in enums if Reference(tag) in of]
-
-
-def _uses_enum_values(cls: Any) -> bool:
-    return is_model(cls) and bool(cls.model_config.get("use_enum_values"))
 
 
 def _has_room(cls: Any) -> bool:

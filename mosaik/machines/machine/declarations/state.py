@@ -26,11 +26,11 @@ from mosaik.machines.machine.declarations.row_schema import (
     RowSchema,
 )
 from mosaik.machines.machine.declarations.running import is_running
-from mosaik.machines.machine.indexes.declaration import declare_indexes, index_in
+from mosaik.machines.machine.indexes.declaration import DeclaredIndex, declare_indexes, index_in
 from mosaik.schema.model import class_tag
 from mosaik.state_machine.values.classes import ANY_VALUE, Classes
 from mosaik.state_machine.values.copying import copy_value
-from mosaik.state_machine.values.key_kinds import declared_kinds
+from mosaik.state_machine.values.key_kinds import KeyKinds, declared_kinds
 from mosaik.state_machine.values.keys import has_places
 from mosaik.state_machine.values.read_only import has_mutable_record, read_only_copy
 from mosaik.state_machine.values.sets import stable_set_type
@@ -84,8 +84,6 @@ class Attribute:
         self.of: Final = of
         self.index: Final = index_in(where, of, default)
         self._stored_as: Final[Any] = Table if class_in(of) is Table else stable_set_type(of)
-        arguments = get_args(bare_type(of)) if self._stored_as is Table else ()
-        self.key_kinds: Final = declared_kinds(arguments[0]) if arguments else None
         classes = map(_class_with_rows, union_members(bare_type(of)))
         self._split: Final = tuple(each for each in classes if each is not None)
         if isinstance(default, Field):
@@ -132,6 +130,16 @@ def _class_with_rows(of: Any) -> Any:
     return set if issubclass(set, cls) and issubclass(cls, Set) else None
 
 
+def _key_kinds(of: Any, index: DeclaredIndex | None) -> KeyKinds:
+    """Return the kinds of the keys of the tables that an attribute's type allows."""
+    with_enum_values = index is not None and index.has_enum_values
+    kinds: KeyKinds = frozenset()
+    for member in map(bare_type, union_members(bare_type(of))):
+        if class_in(member) is Table and (arguments := get_args(member)):
+            kinds |= declared_kinds(arguments[0], with_enum_values=with_enum_values)
+    return kinds
+
+
 class DeclaredState:
     """All declared attributes of a machine, and the classes that their values may have."""
 
@@ -139,6 +147,10 @@ class DeclaredState:
         # Sorted, so that the order of definition does not affect snapshots and digests.
         self.attributes: Final = dict(sorted(attributes.items()))
         self.indexes: Final = declare_indexes(self.attributes)
+        #: By the label of an attribute.
+        self.key_kinds: Final = {
+            it.label: _key_kinds(it.of, self.indexes.get(name)) for name, it in attributes.items()
+        }
         # Every attribute has an entry, because an earlier default may have had a factory.
         self.factories: Final = {
             name: _function_of(it.default) for name, it in self.attributes.items()

@@ -188,7 +188,9 @@ class Preparation:
         if not is_foreign:
             marked = definition.marked_schema(record.version, retired_by)
             schema = schema.with_marks(record.version, marked)
-        return Workspace(definition.state, schema, self._defaults, drops, checks_writes=True)
+        return Workspace(
+            definition.state, schema, self._defaults, drops, checks_writes=True, is_migrating=True
+        )
 
     def _run_hook(
         self, hook: Callable[[Transaction], None], version: int, workspace: Workspace

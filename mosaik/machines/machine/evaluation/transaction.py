@@ -225,7 +225,7 @@ class Transaction:
         else:
             elements = CheckedElements(access, where, value, access.rows.collections[name], name)
             elements.require_fit = require_fit
-        elements.key_kinds = attribute.key_kinds
+        elements.key_kinds = self._workspace.key_kinds.get(attribute.label)
         self._opened.append(elements)
         return view_of(VIEWS[value.__class__], elements)
 
@@ -236,7 +236,7 @@ class Transaction:
             return value
         rows = Collection(is_indexed=VIEWS[cls].is_indexed)
         elements = Elements(self.access, attribute.where, emptied(value), rows, None)
-        elements.key_kinds = attribute.key_kinds
+        elements.key_kinds = self._workspace.key_kinds.get(attribute.label)
         self._opened.append(elements)
         view: Any = view_of(VIEWS[cls], elements)
         elements.is_writable = True

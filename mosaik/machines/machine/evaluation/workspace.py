@@ -72,6 +72,7 @@ class Workspace:
         *,
         checks_reads: bool = False,
         checks_writes: bool = False,
+        is_migrating: bool = False,
     ) -> None:
         defaults = defaults.without_unfit() if checks_reads else defaults
         self.redefined: Final = undeclared_indexes(schema) if schema else {}
@@ -86,6 +87,8 @@ class Workspace:
         guard = SchemaGuard(state, schema) if schema and schema.stored != schema.code else None
         self.read_guard: Final = guard if checks_reads else None
         self.write_guard: Final = guard if checks_writes else None
+        # `migrate` may read a table by keys of an earlier type, and in a new group that table is empty.
+        self.key_kinds: Final = {} if is_migrating else state.key_kinds
         self.marks: Final = marks_by_attribute(schema) if schema and self.write_guard else {}
         self.contradicted: Final = (
             _contradicted(schema, defaults) if schema and checks_reads else {}

@@ -14,7 +14,7 @@ from mosaik.encoding.annotations import (
     union_members,
     variables_of,
 )
-from mosaik.encoding.records import is_record, retired_of
+from mosaik.encoding.records import is_record, retired_of, uses_enum_values
 from mosaik.encoding.stored_names import stored_names
 from mosaik.encoding.wire_type import validated_class
 from mosaik.errors import ConfigError
@@ -80,6 +80,7 @@ class DeclaredIndex(NamedTuple):
     text: str
     getters: tuple[Callable[[Any], Any], ...]
     retired: int
+    has_enum_values: bool = False
 
 
 def index_in(where: str, of: Any, default: Any) -> IndexOf | None:
@@ -125,15 +126,19 @@ def _declare(
         )
     _require_retired_with(own, source.where, retired_of(source.of))
     has_dicts, stored_fields = False, fields
+    has_enum_values = False
     if not variables_of(source.of):  # A generic machine is checked once it has its arguments.
         key, records = _key_and_records(own, source)
         parts = [_field_type(own, records, each) for each in fields]
         _require_types(own, parts if is_unique else [*parts, key], key)
         has_dicts = _is_typed_dict(records[0])
+        has_enum_values = any(uses_enum_values(class_in(each)) for each in records)
         stored_fields = tuple(_stored_field(own, records, each) for each in fields)
     getters = tuple(methodcaller("get", it) if has_dicts else attrgetter(it) for it in fields)
     definition = Index(stored_source, stored_fields, is_unique)
-    return DeclaredIndex(name, own.where, definition, str(definition), getters, retired_of(own.of))
+    return DeclaredIndex(
+        name, own.where, definition, str(definition), getters, retired_of(own.of), has_enum_values
+    )
 
 
 def _key_and_records(own: DeclaredAttribute, source: DeclaredAttribute) -> tuple[str, list[Any]]:

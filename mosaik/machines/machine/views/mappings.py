@@ -156,7 +156,7 @@ class TableView(_MappingView, Table[Any, Any]):
     def _key_kinds(self) -> Iterator[KeyKinds]:
         if declared := self._elements.key_kinds:
             yield declared
-        # In `migrate`, the keys may still be of an earlier type.
+        # Until a migration, the keys may still be of an earlier type.
         yield from islice(super()._key_kinds(), 1 if declared else None)
 
     def _between(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[Any, Any]]:
