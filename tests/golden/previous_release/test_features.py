@@ -4,6 +4,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
+from operator import methodcaller
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -134,9 +135,9 @@ CASES = {
     ),
     "renames undone": Case([edits.RENAMES], edits.ORIGINAL, SERVES, is_recorded=False),
     "timer retried": Case(
-        [edits.ORIGINAL], edits.ORIGINAL, SERVES, operation=lambda group: group.retry_timer("1")
+        [edits.ORIGINAL], edits.ORIGINAL, SERVES, operation=methodcaller("retry_timer", "1")
     ),
-    "purged": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, operation=lambda group: group.purge()),
+    "purged": Case([edits.ORIGINAL], edits.ORIGINAL, STOPS, operation=methodcaller("purge")),
     # The timers get the default that this release has recorded.
     "pending argument": Case([edits.ARGUMENT], edits.ARGUMENT_DEFAULT, SERVES, is_recorded=False),
     "pending argument undone": Case([edits.ARGUMENT], edits.ORIGINAL, SERVES, is_recorded=False),
