@@ -66,7 +66,7 @@ KINDS: Final[dict[str, tuple[Any, Any, str, str]]] = {
         f"{MAP_WRITES}; a.update('aab'); a.subtract(o); a.update(a); self.a &= b; self.a += b",
     ),
     "Table": (
-        Table[str, Any],
+        Table,  # The keys are of all kinds, and a declared kind would limit the bounds.
         Table(),
         f"{MAP_READS}; list(a.range(start=k, limit=3)); list(a.range(stop=k, reverse=True))",
         f"{MAP_WRITES}; [a.pop(x) for x, _ in a.range(start=k, reverse=True, limit=4)]",
