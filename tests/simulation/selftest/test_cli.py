@@ -74,7 +74,7 @@ def test_single_seed_has_same_hash_with_json_and_trace(run: Run) -> None:
 def test_report_is_independent_of_worker_count(run: Run) -> None:
     reports: list[dict[str, Any]] = []
     for workers in ("1", "2"):
-        status, out, _ = run("--seeds", "4", "--seed", "8", "--workers", workers, "--json")
+        status, out, _ = run("--seeds", "4", "--seed", "9", "--workers", workers, "--json")
         assert status == 0
         reports.append(json.loads(out) | {"seconds": 0})
     assert reports[0] == reports[1]
