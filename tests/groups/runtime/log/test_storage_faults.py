@@ -31,6 +31,7 @@ from mosaik.groups.runtime import lifecycle
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.log import io, repair_fetch
 from mosaik.groups.runtime.log.io import LogIO
+from mosaik.groups.runtime.requests import queue
 from mosaik.machines import Counter
 from mosaik.primitives.hard_state import HardState, WriteBatch
 from mosaik.storage import LogIdentity
@@ -294,8 +295,12 @@ async def test_leader_with_stalled_disk_transfers_leadership(
 
 
 @pytest.mark.slow
-async def test_leader_with_full_disk_refuses_forwarded_commands(world: World) -> None:
+async def test_leader_with_full_disk_refuses_forwarded_commands(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No other node can lead. Every accepted retry would be applied once the disk has space."""
+    # The deadline must fall between two retries. The outcome of one that is in flight is unknown.
+    monkeypatch.setattr(queue, "_RETRY_INTERVAL", 0.2)
     store = FakeStore()
     group = join(await world.node(), store)
     await group.when().online()
@@ -309,7 +314,7 @@ async def test_leader_with_full_disk_refuses_forwarded_commands(world: World) ->
         return_exceptions=True,
     )
     with pytest.raises(Offline, match="cannot write"):
-        await observer.execute(Counter.Increment(100), timeout=0.5)
+        await observer.execute(Counter.Increment(100), timeout=0.55)
     full.left = 0
     await group.when().online()
     assert await group.query(Counter.Value()) < 100
