@@ -222,6 +222,12 @@ class RecordFence(msgspec.Struct, frozen=True):
     index: int
 
 
+class RaiseLogFormat(msgspec.Struct, frozen=True):
+    """A request to raise `HardState.log_format` to at least `log_format`. Raft ignores it."""
+
+    log_format: int
+
+
 #: The inputs after which a step always runs its timers; see `mosaik.consensus.steady`.
 OccasionalInput = (
     WriteRefused
@@ -237,5 +243,6 @@ OccasionalInput = (
     | ChangeSettings
     | BootstrapGate
     | RecordFence
+    | RaiseLogFormat
 )
 Input = Received | Submit | Persisted | ReadRequest | OccasionalInput

@@ -19,8 +19,10 @@ C = TypeVar("C")
 #: The number of abandoned clusters that a store remembers, so that it can redirect their slow
 #: members.
 ABANDONED_KEPT: Final = 64
-#: The meaning of the entries that this release writes. That of mosaik 0.9 is 0.
+#: The format in which a log starts. That of mosaik 0.9 is 0.
 LOG_FORMAT: Final = 1
+#: The newest format. It adds the entries and snapshots of a purge, and mosaik 0.11 refuses it.
+PURGED_LOG_FORMAT: Final = 2
 
 
 class LogId(NamedTuple):
@@ -97,7 +99,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
             rollbacks.
         fenced: The index at which the replica's state differed from that of a majority of the
             voters, or 0. The replica still votes, but serves no state.
-        log_format: The `LOG_FORMAT` of the release that last ran on this log.
+        log_format: The format that a release must know to run on this log. It never decreases.
     """
 
     term: int = 0

@@ -159,6 +159,7 @@ class Core:
         self.abandoned = dict(hard.abandoned)
         self.quarantined = hard.quarantine
         self.fenced = hard.fenced
+        self._log_format = max(hard.log_format, LOG_FORMAT)
         self.acked_positions = dict(hard.acked_positions)
         self.summary = LogSummary.recover(hard, recovered.configurations, last_index)
         self._read_configuration()
@@ -640,6 +641,11 @@ class Core:
             self.fenced = index
             self.mark_dirty()
 
+    def raise_log_format(self, log_format: int) -> None:
+        if log_format > self._log_format:
+            self._log_format = log_format
+            self.mark_dirty()
+
     def quarantine(self, reason: str) -> None:
         """Stop taking part permanently, because this store was rolled back."""
         self.quarantined = True
@@ -737,6 +743,6 @@ class Core:
             abandoned=tuple(self.abandoned.items()),
             quarantine=self.quarantined,
             fenced=self.fenced,
-            log_format=LOG_FORMAT,
+            log_format=self._log_format,
             acked_positions=tuple(sorted(self.acked_positions.items())),
         )

@@ -162,6 +162,7 @@ class Decoder:
         self._has_ended = False
         self.last_checksum = b""
         """The checksum of the last decoded record."""
+        self.first_chunk: bytes | None = None
 
     @property
     def header(self) -> Header | None:
@@ -269,6 +270,8 @@ class Decoder:
                 break
             chunks.append(bytes(memoryview(output)[_CHUNK.size : end]))
             del output[:end]
+        if chunks and self.first_chunk is None:
+            self.first_chunk = chunks[0]
         return chunks
 
     def _read_end(self, payload: bytes) -> None:

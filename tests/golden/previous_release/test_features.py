@@ -201,12 +201,16 @@ async def test_previous_release_serves_data_correctly_or_stops(
         cases |= dict.fromkeys(await leave_data(tmp_path / name, case), case)
     files = {at: files_of(at) for at in cases}
     outcomes = await old.visit("wait", {at: case.code for at, case in cases.items()})
+    # The restore itself meets the log format, so no node starts.
+    assert outcomes.pop(tmp_path / "purged/backup") == "the backup is refused"
+    del cases[tmp_path / "purged/backup"]
     wrong = [
         f"{at}: {it}" for at, it in outcomes.items() if it.partition(":")[0] != cases[at].outcome
     ]
     assert not wrong, "\n".join(wrong)
 
     for directory, case in cases.items():
+        assert "log reset" not in outcomes[directory]
         assert (BARRIER in outcomes[directory]) == directory.parent.name.startswith("converted")
         if case.outcome == STOPS:  # The attempt has done no harm: this release continues.
             assert files_of(directory).items() >= files[directory].items(), directory

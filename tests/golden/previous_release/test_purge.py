@@ -33,7 +33,8 @@ async def test_old_member_of_a_purged_group_stops_although_it_has_a_peer(
         with chdir(old.source):
             await node.start(timeout=TIMEOUT)
         await until(lambda: not node.is_running, TIMEOUT)
-        assert "its layout has version 4, not 3; upgrade mosaik" in log_of(node)
+        assert "a log has format 2; this mosaik reads up to 1. Install the newer" in log_of(node)
+        assert "log reset" not in log_of(node)
         await node.start(timeout=TIMEOUT)
         await node.wait_online(timeout=TIMEOUT)
         assert await node.query(Map.Get("key"), strong=False) == "value"

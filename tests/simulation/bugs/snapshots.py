@@ -135,7 +135,7 @@ def snapshot_is_installed_without_verification(patch: pytest.MonkeyPatch) -> Non
     """A download loses its last byte, and the follower replaces its log with it."""
 
     async def write_raw(
-        archive: SnapshotArchive, ref: SnapshotRef, blocks: AsyncIterable[bytes]
+        archive: SnapshotArchive, ref: SnapshotRef, blocks: AsyncIterable[bytes], *_: object
     ) -> SnapshotRef:
         name = archive._name(ref.last_included, ref.digest)
         content = b"".join([block async for block in blocks])

@@ -55,6 +55,8 @@ _version_codec: Final[Codec[int]] = PlainCodec(int)
 _rows_codec: Final[Codec[list[SessionState]]] = PlainCodec(list[SessionState], limit=sys.maxsize)
 #: The chunk that precedes those of the state machine.
 END_OF_SESSIONS: Final = _rows_codec.encode([])
+#: The first chunk of a purged group's snapshot.
+PURGED_LAYOUT: Final = _version_codec.encode(_VERSION)
 
 
 @contextmanager
@@ -124,7 +126,7 @@ class Capture:
 
     def _encode(self) -> Iterator[bytes]:
         is_purged = any(isinstance(row, PurgeRecord) for row in self._sessions)
-        yield _version_codec.encode(_VERSION if is_purged else _UNPURGED_VERSION)
+        yield PURGED_LAYOUT if is_purged else _version_codec.encode(_UNPURGED_VERSION)
         if self._sessions:
             yield from map(_rows_codec.encode, self._rows())
         yield END_OF_SESSIONS

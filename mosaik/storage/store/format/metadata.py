@@ -22,7 +22,7 @@ import msgspec
 
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, CorruptEntry, StorageMismatch
-from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, SnapshotRef
+from mosaik.primitives.hard_state import PURGED_LOG_FORMAT, HardState, LogId, SnapshotRef
 from mosaik.storage.contract import LogIdentity
 
 #: The store format that this release reads and writes.
@@ -122,10 +122,10 @@ class _LogRecordCodec(RecordCodec[LogRecord]):
     def decode(self, blob: bytes, *, url: str) -> LogRecord:
         """Also refuse a later log format, before an unknown kind of entry is taken for corruption."""
         record = super().decode(blob, url=url)
-        if record.hard_state.log_format > LOG_FORMAT:
+        if record.hard_state.log_format > PURGED_LOG_FORMAT:
             raise StorageMismatch(
                 f"a log has format {record.hard_state.log_format}; this mosaik reads up to "
-                f"{LOG_FORMAT}. Install the newer version that wrote it",
+                f"{PURGED_LOG_FORMAT}. Install the newer version that wrote it",
                 url=url,
             )
         return record

@@ -401,6 +401,33 @@ async def test_purge_beside_older_member_is_refused(
         await group.purge()
 
 
+def log_format_of(group: Any) -> int:
+    return int(group._running.opened.storage.hard_state.log_format)
+
+
+@pytest.mark.slow
+async def test_log_format_rises_with_purge_and_stays_after_restart(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = await nodes.start("lmdb")
+    await group.snapshot()
+    assert log_format_of(group) == 1
+    await group.purge()
+    assert log_format_of(group) == 2
+    await nodes.stop("lmdb")
+    skips(MachineHost.update_log_format).plant(monkeypatch)
+    assert log_format_of(await nodes.start("lmdb")) == 2
+
+
+@pytest.mark.slow
+async def test_log_format_of_joiner_rises_without_waiting_for_restore(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await (await nodes.start("lmdb")).purge()
+    skips(MachineHost.update_log_format).plant(monkeypatch)
+    assert log_format_of(await nodes.start("sqlite")) == 2
+
+
 def test_turn_of_earlier_purge_does_not_count_for_later_one() -> None:
     one, other = (Replica(name * 32, bytes(16), 0) for name in (b"a", b"b"))
     record = PurgeRecord().after(Begin(), 1).after(Claim(one, None), 2).after(Begin(), 3)
