@@ -503,3 +503,15 @@ async def test_durable_bootstrap_with_expect_of_one_logs_warning(
     async with join(node) as group:
         await group.when().online()
     assert [r for r in caplog.records if "bootstrap_expect is 1" in r.getMessage()]
+
+
+async def test_log_says_only_of_the_closing_member_that_it_shut_down(
+    world: World, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "mosaik")
+    closing, staying = [join(await world.node()) for _ in range(2)]
+    await settle([closing, staying])
+    await closing.close()
+    await until(lambda: not staying.bonds())
+    assert caplog.text.count(" shut down: ") == 1
+    await staying.close()

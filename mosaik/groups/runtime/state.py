@@ -212,7 +212,7 @@ class StatePublisher:
 
     def on_unbonded(self, bond: Bond, termination: BondTermination) -> None:
         peer, name, reason = bond.remote.short, bond.peer().entry.label, termination.reason
-        message = f"{name} shut down" if termination.is_graceful else f"disconnected from {name}"
+        message = f"{name} shut down" if termination.departed else f"disconnected from {name}"
         self._activity.record("member_disconnected", message, detail=reason, peer=peer)
 
     def on_committed(self, index: int) -> None:
