@@ -25,7 +25,7 @@ from tests.platforms import needs_posix
 from tests.process_table import running
 from tests.waiting import until
 
-pytestmark = [pytest.mark.real_time, needs_posix("ps")]
+pytestmark = pytest.mark.real_time
 
 AnyGroup = Group[Any, Any, Any]
 INVOICE: Final = Invoice(date(2026, 1, 2), Decimal("1.50"), {"paid"})
@@ -61,6 +61,7 @@ async def hanging_processes(path: Path) -> set[int]:
     return pids
 
 
+@needs_posix("ps")
 def test_harness_runs_calls_in_one_child_and_ends_it() -> None:
     harness = MachineHarness(Studio)
     harness.execute(Studio.bill(INVOICE))
@@ -116,6 +117,7 @@ async def test_crash_and_errors_fail_only_their_own_runs(group: AnyGroup) -> Non
 
 
 @pytest.mark.slow
+@needs_posix("ps")
 async def test_child_continues_the_trace_and_ends_with_its_group(group: AnyGroup) -> None:
     context = trace.SpanContext(7, 8, is_remote=False, trace_flags=trace.TraceFlags(1))
     with trace.use_span(trace.NonRecordingSpan(context)):
@@ -137,6 +139,7 @@ async def test_timeout_frees_the_only_slot_for_the_retry(group: AnyGroup) -> Non
 
 
 @pytest.mark.slow
+@needs_posix("ps")
 async def test_cancellation_kills_the_child_and_what_it_started(
     group: AnyGroup, tmp_path: Path
 ) -> None:
@@ -212,6 +215,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
+@needs_posix("ps")
 async def test_kill_of_a_blocking_script_ends_its_children(tmp_path: Path) -> None:
     (tmp_path / "main.py").write_text(PROGRAM)
     environ = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4])}
