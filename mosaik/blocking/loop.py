@@ -26,7 +26,9 @@ does the rest at its first call; see `mosaik._system.forks`.
 See `mosaik._system.gevent`.
 
 *Exit.* After the last non-daemon thread has ended, the unfinished calls are cancelled, and the open
-resources are closed, newest first.
+resources are closed, newest first. A daemon thread normally stays in its call until the process is gone:
+servers log whatever a request raises, which is not safe while Python finalizes. It gets `SystemExit` only
+after a pause, in case that an exit handler waits for it.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from mosaik._system.descriptors import track_loop
 from mosaik._system.forks import around_fork, in_forked_child, notice_fork
@@ -60,6 +62,8 @@ _CLEANUP_WAIT: Final = 5.0
 _FORK_WAIT: Final = 1.0
 #: Seconds that the interpreter's exit waits for the resources to close. A leader waits for its tasks.
 _EXIT_WAIT: Final = 25.0
+#: Seconds that a daemon thread stays in a call that the exit has cut off.
+_DAEMON_PAUSE: Final = 2.0
 #: Seconds within which a running loop answers a probe.
 _PROBE_WAIT: Final = 1.0
 _NO_TIMEOUT: Final = Limit()
@@ -102,7 +106,7 @@ class LoopThread:
         Raises:
             ConfigError: The caller runs on this loop, and would wait for itself.
             GroupTerminated: The thread has ended, or the interpreter is exiting. In the second case a
-                daemon thread gets `SystemExit` instead, which ends it silently.
+                daemon thread gets `SystemExit` instead, if the process lasts that long.
         """
         self._start()
         call = _Call(work, self.spawn)
@@ -114,7 +118,7 @@ class LoopThread:
                 self._abandon(call, undo).wait(_CLEANUP_WAIT)
             raise
         if self._is_exiting:
-            raise _exit_error()
+            _cut_off_call()
         if not is_finished:
             has_started = not call.claim()
             self._abandon(call, undo)
@@ -139,7 +143,7 @@ class LoopThread:
             return False
         assert call.task is not None
         if call.task.cancelled():  # Only the exit cancels it.
-            raise _exit_error()
+            _cut_off_call()
         call.task.result()
         return True
 
@@ -216,7 +220,7 @@ class LoopThread:
                 "machine or a ticket function, where it would wait forever. Call it from another thread"
             )
         if self._is_exiting:
-            raise _exit_error()
+            _cut_off_call()
         with self._starting:
             if self._loop is None:
                 loop = new_event_loop()
@@ -319,10 +323,11 @@ async def _cancel(tasks: set[asyncio.Task[Any]]) -> None:
         await asyncio.wait(tasks)
 
 
-def _exit_error() -> BaseException:
+def _cut_off_call() -> NoReturn:
     if threading.current_thread().daemon:
-        return SystemExit()
-    return GroupTerminated("the interpreter is exiting, and mosaik has closed its handles")
+        time.sleep(_DAEMON_PAUSE)
+        raise SystemExit
+    raise GroupTerminated("the interpreter is exiting, and mosaik has closed its handles")
 
 
 _current = LoopThread()

@@ -126,6 +126,28 @@ def exit_with_open_handles(address: str) -> None:
     threading.Thread(target=after_main).start()
 
 
+def exit_during_call(ending: str) -> None:
+    """Like `wsgiref`, a daemon thread reports whatever its call raises."""
+    is_waiting = threading.Event()
+
+    async def wait_forever() -> None:
+        is_waiting.set()
+        await asyncio.Event().wait()
+
+    def serve() -> None:
+        try:
+            current().run(wait_forever)
+        except SystemExit:
+            print("ended", flush=True)
+
+    thread = threading.Thread(target=serve, daemon=True)
+    thread.start()
+    is_waiting.wait()
+    current().stop()
+    thread.join(None if ending == "join" else 0.1)  # As a later exit handler might.
+    os._exit(0)
+
+
 def exit_with_open_node(directory: str) -> None:
     threading.Thread(target=write_after_main, args=[directory]).start()
 

@@ -51,6 +51,12 @@ def test_exit_releases_locks_except_those_of_running_daemon_threads(
 
 
 @pytest.mark.slow
+def test_exit_wakes_a_daemon_thread_only_if_the_process_lingers() -> None:
+    assert run("exit_during_call", "leave") == ""
+    assert run("exit_during_call", "join") == "ended\n"
+
+
+@pytest.mark.slow
 def test_exit_closes_a_node_that_outlived_the_main_thread(tmp_path: Path) -> None:
     assert run("exit_with_open_node", tmp_path) == "2\n"
     assert not list(tmp_path.rglob("*-wal"))  # SQLite deletes it when the store is closed.

@@ -105,7 +105,7 @@ class Project:
         return re.sub(r"(?m)^.*POST /count/.*\n", "", text)
 
     def post(self, key: str, *, cut_off: int | None = None) -> int:
-        """Send a request. `cut_off` is the status with which this host ends one in a reload."""
+        """Send a request. `cut_off` is a status that counts as a broken connection."""
         with closing(HTTPConnection("127.0.0.1", self.web_port, timeout=TIMEOUT)) as connection:
             try:
                 connection.request("POST", f"/count/{key}")

@@ -30,8 +30,6 @@ class Recipe(NamedTuple):
     command: str
     reload: Literal["restart", "SIGHUP", "edit"]
     workers: int = 1
-    #: The host exits without waiting for its requests, and answers them with this status.
-    cut_off: int | None = None
 
 
 #: The conditions run `ps` or read the whole log.
@@ -63,9 +61,7 @@ RECIPES = {
     "node-uwsgi": Recipe(UWSGI, "SIGHUP", 3),
     "node-uvicorn-reload": Recipe(f"{DEVELOP} {EMBEDDED_UVICORN} --reload", "edit"),
     "node-flask": Recipe(f"{DEVELOP} flask --app web_client run --port 8000 --debug", "edit"),
-    "node-django": Recipe(
-        f"{DEVELOP} python -m django runserver 8000 --settings project", "edit", cut_off=500
-    ),
+    "node-django": Recipe(f"{DEVELOP} python -m django runserver 8000 --settings project", "edit"),
 }
 
 
@@ -127,11 +123,12 @@ def test_web_server_counts_exactly_through_two_reloads_and_a_stop(
         if recipe.command == UWSGI or "--preload" in recipe.command:
             (tmp_path / "web_client.py").write_text(USED_BEFORE_THE_FORK)
         server = Server(project, recipe)
-        send = partial(project.post, cut_off=recipe.cut_off)
-        reload_under_load(project, [send] * 4, [server.reload, server.reload, server.restart])
+        reload_under_load(
+            project, [project.post] * 4, [server.reload, server.reload, server.restart]
+        )
         stop(server.process)
-        # Django logs the requests that it cuts off. uWSGI closes the descriptors of a running thread.
-        assert recipe.cut_off or recipe.command == UWSGI or "Traceback" not in project.output
+        # uWSGI closes the descriptors of a running thread.
+        assert recipe.command == UWSGI or "Traceback" not in project.output
 
 
 def test_embedded_gunicorn_reloads_while_a_slow_request_holds_the_old_worker(
