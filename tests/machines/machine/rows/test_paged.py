@@ -79,7 +79,9 @@ def test_forks_and_checkpoints_equal_rows_in_memory(pool: PagePool) -> None:
 
 def test_written_page_is_not_changed_in_place(pool: PagePool) -> None:
     model, rows = filled(pool)
-    assert contents(rows) == contents(model)
+    # If CI is set, pytest explains a failed `==` with a full diff, which would take minutes here.
+    are_equal = contents(rows) == contents(model)
+    assert are_equal
 
 
 def test_lost_write_is_unreadable(pool: PagePool) -> None:
