@@ -121,7 +121,6 @@ nav:
           - how-to/operate-a-node.md
           - how-to/change-timeouts.md
           - how-to/use-read-leases.md
-          - how-to/upgrade-from-0.9.md
       - Monitor:
           - how-to/monitor.md
           - how-to/trace-requests.md

@@ -136,7 +136,7 @@ def _kill_encrypted(number: int) -> Mapping[str, int]:
 
 
 def _upgrade(number: int) -> Mapping[str, int]:
-    """Upgrade from the previous release. Each backend has two rounds, the second with encryption."""
+    """Upgrade a group under load. Each backend has two rounds, the second with encryption."""
     options = [_UPGRADED_BACKENDS[number // 2], *(["--encrypted"] if number % 2 else [])]
     return _counters_of("tests.golden.previous_release.upgrade", *options)
 
@@ -237,7 +237,7 @@ PARTS: Final[Mapping[str, SoakPart]] = {
     ),
     "endurance": SoakPart("an hour of every feature under faults, with flat usage", 1, _endure),
     "upgrade": SoakPart(
-        "an upgrade from the previous release on each backend, with a rollback halfway",
+        "a rolling upgrade on each backend, with a rollback halfway",
         2 * len(_UPGRADED_BACKENDS),
         _upgrade,
     ),

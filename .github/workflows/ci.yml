@@ -36,7 +36,6 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          fetch-depth: 0  # A test runs the previous release from the history.
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

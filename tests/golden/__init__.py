@@ -1,6 +1,7 @@
 """The formats and interfaces of a release, as files that later versions must still read and write.
 
-``make golden`` records them all. Once a release is out, its files are fixed: see CONTRIBUTING.md.
+``make golden`` records them all. Until a release is out, that replaces its stores and its archive.
+Afterwards they are fixed: see CONTRIBUTING.md.
 """
 
 import tarfile
@@ -17,12 +18,7 @@ RELEASE: Final = "release-" + ".".join(__version__.split(".")[:2])
 
 
 def unpack(name: str) -> None:
-    """Extract recorded nodes, their keys and their backups into the working directory.
-
-    ``nodes`` is of 0.9.0, and ``prepared`` is that after the steps for its upgrade. ``pinned-0.9`` is what
-    0.10.0 and then 0.11.0 made of it. Later archives are named after their `RELEASE`, and ``pinned-0.10`` is
-    what 0.11.0 made of ``release-0.10``.
-    """
+    """Extract the recorded nodes of a `RELEASE`, their keys and their backups into the working directory."""
     with tarfile.open(RECORDED / f"{name}.tar.xz") as archive:
         # The argument `filter` is missing before Python 3.11.4.
         archive.extraction_filter = lambda member, _: member

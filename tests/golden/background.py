@@ -1,4 +1,4 @@
-"""A node with what 0.11 added: tasks, an index, failed timers, read leases and times with a zone.
+"""A node with tasks, an index, failed timers, read leases and times with a zone.
 
 Each is once in the snapshot, and once in the log after it.
 """

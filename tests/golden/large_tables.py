@@ -1,4 +1,4 @@
-"""A node with what 0.12 added: a typed schema, rows on disk, backfills, new records of tasks, and a purge.
+"""A node with renamed fields, rows on disk, backfills, periodic and failed tasks, and a purge.
 
 A stopped backfill, a kept command and a pause are each once in the snapshot, and once in the log after it.
 """

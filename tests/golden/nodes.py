@@ -38,12 +38,10 @@ from mosaik.machines.key_value import Acquire, GetLock, Put
 __all__ = [
     "VARIANTS",
     "Shop",
-    "check_history_limits",
     "check_node",
     "encryption_options",
     "record_node",
     "restore_node",
-    "snapshot_node",
     "write_keys",
 ]
 
@@ -168,12 +166,6 @@ async def record_node(keys: Path, data_dir: Path, variant: str) -> list[str]:
         return [group.id.hex() for group in node.groups]
 
 
-async def snapshot_node(keys: Path, data_dir: Path, variant: str) -> None:
-    """Start a node, and take a snapshot of its `Machine`."""
-    async with _running(keys, data_dir, variant) as node:
-        await node.shop.snapshot()
-
-
 def encryption_options(variant: str) -> list[str]:
     """Return the options with which a command opens a node's files, from the directory above them."""
     return ["--encryption-key-file", "keys/encryption.key"] if variant == "encrypted" else []
@@ -187,13 +179,6 @@ def restore_node(variant: str) -> None:
     assert mosaik([*command, "--new-cluster", "--yes", *encryption_options(variant)]) == 0
 
 
-async def check_history_limits(keys: Path, data_dir: Path, variant: str) -> None:
-    """Start a node, and assert that it has the part of `record_node` that 0.9.0 could not write."""
-    async with _running(keys, data_dir, variant) as node:
-        usage = await KV(node.store).usage()
-        assert (usage.history_events, usage.history_bytes) == (_HISTORY_EVENTS, _HISTORY_BYTES)
-
-
 async def check_node(keys: Path, data_dir: Path, variant: str, *, is_new_cluster: bool) -> None:
     """Start a node, and assert that it has everything that `record_node` wrote."""
     async with _running(keys, data_dir, variant) as node, _client(node, keys) as client:
@@ -204,6 +189,8 @@ async def check_node(keys: Path, data_dir: Path, variant: str, *, is_new_cluster
         assert dict(node.table) == {stage: number for number, stage in enumerate(_STAGES)}
         assert list(node.vector) == [entry.key for entry in node.queue] == list(_STAGES)
         assert await node.store.upgrade() == KeyValue().version
+        usage = await KV(node.store).usage()
+        assert (usage.history_events, usage.history_bytes) == (_HISTORY_EVENTS, _HISTORY_BYTES)
         if not is_new_cluster:  # A new cluster ends the leases and the watches.
             assert await KV(node.store).count("leased") == len(_STAGES)
             lock = await node.store.query(GetLock("lock"))

@@ -1,4 +1,4 @@
-"""Bytes of 0.9.0 that nodes exchange or store, and that the recorded listings do not sample.
+"""Bytes that nodes exchange or store, and that the recorded listings do not sample.
 
 They are written out here, because no later release may change them.
 """

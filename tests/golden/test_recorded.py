@@ -10,19 +10,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mosaik import EncryptionKey, GroupKey, GroupTerminated, Operator
-from mosaik.errors import StorageMismatch
-from mosaik.groups.credential import Credential
 from tests.golden import RECORDED, RELEASE, unpack
 from tests.golden.background import check_background
 from tests.golden.large_tables import RowPlace, check_large_tables
 from tests.golden.messages import codecs, library_modules, show
-from tests.golden.nodes import VARIANTS, check_history_limits, check_node, restore_node
+from tests.golden.nodes import VARIANTS, check_node, restore_node
 from tests.golden.record import LISTINGS
 
-#: Every recorded release since 0.11, and this one even if it has yet to be recorded.
+#: Every recorded release, and this one even if it has yet to be recorded. The data of 0.12 is refused.
 RELEASES = {RELEASE, *(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("release-*"))}
-RELEASES.remove("release-0.10")
+RELEASES.remove("release-0.12")
 
 
 @pytest.mark.parametrize("name", LISTINGS)
@@ -58,24 +55,12 @@ def test_every_struct_that_is_encoded_by_position_has_a_recorded_sample() -> Non
     assert not missing, "add their types to `codecs`, and run `make golden`"
 
 
-@pytest.fixture(params=sorted({"pinned-0.9", "pinned-0.10", *RELEASES}))
+@pytest.fixture(params=sorted(RELEASES))
 def unpacked(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     unpack(request.param)
-
-
-@pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize(
-    ("kind", "name"),
-    [(GroupKey, "group.key"), (Credential, "ann.credential"), (EncryptionKey, "encryption.key")],
-)
-def test_recorded_key_file_is_written_back_unchanged(
-    kind: type[GroupKey | Credential | EncryptionKey], name: str
-) -> None:
-    kind.from_file(Path("keys", name)).write_file(name)
-    assert Path(name).read_bytes() == Path("keys", name).read_bytes()
 
 
 @pytest.mark.slow_variants
@@ -94,29 +79,12 @@ def test_recorded_backup_restores_its_state(variant: str) -> None:
 
 
 @pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", sorted(RELEASES), indirect=True)
 def test_recorded_node_keeps_its_tasks_index_and_failed_timers() -> None:
     asyncio.run(check_background(Path("background")))
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", sorted(RELEASES - {"release-0.11"}), indirect=True)
 @pytest.mark.parametrize("rows", ["file", "memory"])
 def test_recorded_node_completes_its_backfills_and_kept_commands(rows: RowPlace) -> None:
     asyncio.run(check_large_tables(Path("large-tables"), rows))
-
-
-@pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", ["pinned-0.10", *sorted(RELEASES)], indirect=True)
-def test_recorded_key_value_store_keeps_the_state_of_version_2() -> None:
-    asyncio.run(check_history_limits(Path("keys"), Path("plain"), "plain"))
-
-
-@pytest.mark.usefixtures("unpacked")
-@pytest.mark.parametrize("unpacked", ["nodes", "prepared"], indirect=True)
-def test_node_and_backup_of_0_9_are_refused() -> None:
-    with pytest.raises(GroupTerminated, match=r"written by mosaik 0\.9"):
-        asyncio.run(check_node(Path("keys"), Path("plain"), "plain", is_new_cluster=False))
-    with pytest.raises(StorageMismatch, match=r"written by mosaik 0\.9"):
-        asyncio.run(Operator.restore("plain.backup", "sqlite", data_dir="restored"))

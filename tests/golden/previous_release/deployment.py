@@ -1,78 +1,26 @@
-"""Three members and two clients, each a process of a chosen release, and the steps of an upgrade.
-
-A release is a directory that holds the package. A process imports mosaik from the directory in which it was
-started, and finds that release's entry points there if it is not the working tree.
-"""
+"""Three members and two clients, each a process of a chosen release, and the steps of an upgrade."""
 
 import asyncio
 import re
-import subprocess
 import sys
-import tarfile
-import tomllib
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, chdir, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-import pytest
-
-from bench.commits import install, wrapper_of
-from bench.report import ROOT
+from bench.commits import wrapper_of
 from mosaik import Consistency, GroupKey, Operator
-from mosaik.errors import GroupError, VersionNotInForce
+from mosaik.errors import GroupError
 from mosaik.testing import Cluster, ClusterNode
 from mosaik.testing.processes.process import Process
-from tests.golden.previous_release import client, sole_node
+from tests.golden.previous_release import client
 from tests.golden.previous_release.client import TIMEOUT
 from tests.golden.previous_release.machines import Ledger
+from tests.golden.previous_release.releases import Release
 from tests.waiting import until
 
-#: Release 0.11.0. `.ci/run` names the commit too.
-PREVIOUS = "1ccbbf4a"
 READ_LEASE = 0.2
-#: What the previous release quotes when it stops at a converted record.
-BARRIER = "<this data needs mosaik 0.12>"
 _WRAPPER = wrapper_of(Path())
-
-
-class Release(NamedTuple):
-    source: Path
-    #: The entry points of its storage backends.
-    backends: dict[str, str]
-
-    def assert_runs_in(self, process: Any) -> None:
-        """Compare it with the result of `describe_process`."""
-        sources, backends = process
-        assert sources == [str(self.source)], f"expected {self.source}, found {sources}"
-        assert backends.items() >= self.backends.items(), f"{self.source} has {backends}"
-
-    async def visit(self, action: sole_node.Action, codes: dict[Path, str]) -> dict[Path, str]:
-        """Run a `sole_node` of this release in each directory, and return the outcomes."""
-        for directory, code in codes.items():
-            directory.mkdir(parents=True, exist_ok=True)
-            (directory / "code.py").write_text(code)
-        command = [*wrapper_of(self.source), sys.executable, "-m", sole_node.__name__, action]
-        await asyncio.to_thread(subprocess.run, [*command, *map(str, codes)], check=True)
-        return {each: (each / "outcome").read_text() for each in codes}
-
-
-def _backends_of(pyproject: bytes) -> dict[str, str]:
-    project = tomllib.loads(pyproject.decode())["project"]
-    return dict(project["entry-points"]["mosaik.storage"])
-
-
-def install_previous(directory: Path) -> Release:
-    """Install the previous release below a directory. May raise `NotRun`."""
-    source = install(directory, PREVIOUS)
-    with tarfile.open(directory / "source.tar") as archive:
-        pyproject = archive.extractfile("mosaik/pyproject.toml")
-        assert pyproject is not None
-        return Release(source, _backends_of(pyproject.read()))
-
-
-def working_tree() -> Release:
-    return Release(ROOT, _backends_of((ROOT / "pyproject.toml").read_bytes()))
 
 
 class Deployment:
@@ -90,19 +38,20 @@ class Deployment:
         for node in self.cluster:
             node.settings["groups.store"] = {"key_file": "store.key"}
             node.settings["logging"] = {"level": "debug"}  # for the comparisons of digests
+            node.settings["network"] = {**node.settings["network"], "zone": node.name}
+        for node in self.cluster.nodes[:-1]:
+            storage_settings = node.settings["storage"]
+            node.settings["storage"] = {**storage_settings, "rows": "file", "row_memory": 65536}
         self.operators = [
             Operator(
                 self.cluster.network, bootstrap=self.cluster.addresses, key=key, timeout=TIMEOUT
             )
             for key in (self.cluster.key, store_key)
         ]
-        self._settings = {node: dict(node.settings) for node in self.cluster}
         self._members: dict[ClusterNode, Release] = {}
         self._clients: dict[Process, Release] = {}
         #: The sources of the releases that have led. Each has left a timer with that key.
         self._leaders: set[str] = set()
-        #: The member whose data the previous release has refused.
-        self._refused: ClusterNode | None = None
 
     @asynccontextmanager
     async def running(self, members: Release, clients: dict[str, Release]) -> AsyncGenerator[None]:
@@ -140,25 +89,40 @@ class Deployment:
         await self._resume(node, release, by_snapshot=by_snapshot)
 
     async def fail_to_replace(self, node: ClusterNode, release: Release) -> None:
-        """Start a release that must refuse a member's data. The member then goes on without a repair."""
+        """Start a release that the others must turn away. The member then goes on without a repair."""
         current = self._members[node]
-        await self._work([node])
+        others = [each for each in self.cluster if each is not node]
         await node.stop(timeout=TIMEOUT)
-        earlier = log_of(node)
         await self._start(node, release)
-        await until(lambda: not node.is_running, TIMEOUT)
-        assert BARRIER in log_of(node).removeprefix(earlier)
-        self._refused = node
+        claims = [
+            f"{node.peer.short} speaks {release.protocols}",
+            f"upgrade mosaik on {node.peer.short}",
+        ]
+        for other in others:
+            ranges = [*claims, f"{other.peer.short} speaks {self._members[other].protocols}"]
+            await _wait_for_line(other, *ranges)
+        await _wait_for_line(node, *claims)
+        await self._work(others)
+        assert not node.is_online
+        await node.stop(timeout=TIMEOUT)
         await self._resume(node, current, by_snapshot=False)
 
+    async def wait_for_protocol(self, version: int) -> None:
+        """Wait until every member has applied, in both groups, the record that all speak a version."""
+        for operator in self.operators:
+            group = (await operator.status()).group[:10]
+            for node in self.cluster:
+                await _wait_for_line(
+                    node, group, f"every member speaks protocol version {version} "
+                )
+
+    def _assert_no_protocol_is_recorded_early(self) -> None:
+        common = min(each.protocols.highest for each in self._members.values())
+        for node in self.cluster:
+            recorded = re.findall(r"every member speaks protocol version (\d+)", log_of(node))
+            assert all(int(each) <= common for each in recorded), f"{node.name} has {recorded}"
+
     async def _start(self, node: ClusterNode, release: Release) -> None:
-        """Start a member with the settings that its release knows. A rollback leaves the file of rows."""
-        settings = node.settings
-        settings.update(self._settings[node])
-        if release.source == ROOT:
-            settings["network"] = settings["network"] | {"zone": node.name}
-            if node is not self.cluster.nodes[-1]:
-                settings["storage"] = settings["storage"] | {"rows": "file", "row_memory": 65536}
         with chdir(release.source):
             await node.start(timeout=TIMEOUT)
         self._members[node] = release
@@ -178,8 +142,7 @@ class Deployment:
     async def serve(self, *, leader: ClusterNode) -> None:
         """Have every client work through every member while this one leads, and then check everything."""
         await self.lead(leader)
-        if any(each.source != ROOT for each in self._members.values()):
-            await self._assert_new_operations_are_refused()
+        self._assert_no_protocol_is_recorded_early()
         await self._ask_clients("pause")
         await self._ask_clients("listen", senders=len(self._clients))
         self._leaders.add(str(self._members[leader].source))
@@ -217,17 +180,6 @@ class Deployment:
         await self._work(self.cluster)
         return all(before) and await terms() == before
 
-    async def _assert_new_operations_are_refused(self) -> None:
-        ledger, store = self.operators
-        for operation in (
-            ledger.purge,
-            store.purge,
-            lambda: ledger.pause_tasks("notify"),
-            lambda: ledger.retry_timer("any"),
-        ):
-            with pytest.raises(VersionNotInForce, match=r"needs mosaik 0\.12|older release"):
-                await operation()
-
     async def _assert_states_agree(self) -> None:
         """Each client finds on each member what was acknowledged, and all find the same."""
         states: set[str] = set()
@@ -250,8 +202,6 @@ class Deployment:
                 # Nor was there a difference earlier, or any other error.
                 errors = re.findall(r".* (?:ERROR|CRITICAL) mosaik.*", log_of(node))
                 intended = r"\(fail\) failed with LookupError|query receipt failed with KeyError"
-                if self._refused is node:
-                    intended += f"|{BARRIER}"
                 unexpected = [each for each in errors if not re.search(intended, each)]
                 assert not unexpected, unexpected[0]
 
@@ -281,6 +231,13 @@ async def _wait_online(node: ClusterNode) -> None:
 
     await wait_for("default")
     await wait_for("store")
+
+
+async def _wait_for_line(node: ClusterNode, *parts: str) -> None:
+    def is_logged() -> bool:
+        return any(all(part in line for part in parts) for line in log_of(node).splitlines())
+
+    await until(is_logged, TIMEOUT)
 
 
 def log_of(node: ClusterNode) -> str:

@@ -1,7 +1,7 @@
-"""A rolling upgrade under load from clients of both releases.
+"""A rolling upgrade under load from clients of both releases, with a rollback halfway.
 
-``python -m tests.golden.previous_release.upgrade BACKEND`` rolls it back halfway, completes it, and prints
-the counters as JSON. ``make soak PART=upgrade`` does so on every backend, with and without encryption.
+``python -m tests.golden.previous_release.upgrade BACKEND`` runs it, and prints the counters as JSON.
+``make soak PART=upgrade`` does so on every backend, with and without encryption.
 """
 
 import argparse
@@ -12,22 +12,17 @@ import pytest
 from mosaik.errors import StorageMismatch
 from mosaik.testing import assert_replicas_agree, read_log
 from tests.golden.previous_release.client import TIMEOUT, trace_id_of
-from tests.golden.previous_release.deployment import (
-    Deployment,
-    Release,
-    install_previous,
-    working_tree,
-)
+from tests.golden.previous_release.deployment import Deployment
 from tests.golden.previous_release.machines import Ledger
+from tests.golden.previous_release.releases import Releases, prepare_releases
 from tests.processes.support.campaign import print_counts
 from tests.processes.support.kills import storage_of
 from tests.storage.stores import encrypted_stores
 
 
-async def upgrade(
-    deployment: Deployment, old: Release, new: Release, *, rolls_back: bool
-) -> dict[str, int]:
+async def upgrade(deployment: Deployment, releases: Releases) -> dict[str, int]:
     """Replace each member, check everything after each step, and return the counters."""
+    old, new, later = releases
     first, second, third = deployment.cluster
     clients = {"old-client": old, "new-client": new}
     async with deployment.running(members=old, clients=clients):
@@ -41,41 +36,39 @@ async def upgrade(
         # Two new members. The second replays the log that it wrote when it was old.
         await deployment.replace(second, new)
 
-        if rolls_back:
-            # Both go back, and the old release leads from the stores and snapshots of the new one.
-            await deployment.serve(leader=second)
-            await deployment.replace(first, old)
-            await deployment.replace(second, old)
-            await deployment.serve(leader=second)
-            await deployment.replace(first, new)
-            await deployment.replace(second, new)
-
-        # The old member leads, falls behind, gets a snapshot from a new one, and leads from that state.
-        await deployment.serve(leader=third)
+        # The old member falls behind, gets a snapshot from a new one, and leads from that state.
         await deployment.replace(third, old, by_snapshot=True)
         await deployment.serve(leader=third)
 
+        # Both go back, and the old release leads from the stores and snapshots of the new one.
+        await deployment.replace(first, old)
+        await deployment.replace(second, old)
+        await deployment.serve(leader=second)
+
         # No old member is left, but the old client is.
-        await deployment.replace(third, new)
-        for operator in deployment.operators:
-            await operator.upgrade()
-        if rolls_back:
-            # It is too late now.
-            await deployment.fail_to_replace(first, old)
+        for node in deployment.cluster:
+            await deployment.replace(node, new)
+        await deployment.wait_for_protocol(new.protocols.highest)
         await deployment.serve(leader=second)
         await assert_replicas_agree(deployment.cluster)
 
         receipts, _ = await first.query(Ledger.contents())
         traced = await first.query(Ledger.traced())
         notified = await first.query(Ledger.notifications())
-        assert await deployment.operators[0].pause_tasks("notify")
-        if rolls_back:
-            # Every member rewrites the store that the old release has created.
-            assert not (await deployment.operators[0].purge()).outstanding
-            for node in deployment.cluster:
-                await node.wait_online(timeout=TIMEOUT)
-                kept, _ = await node.query(Ledger.contents(), timeout=TIMEOUT)
-                assert kept == receipts
+
+        # Every member rewrites the store that the old release has created.
+        assert not (await deployment.operators[0].purge()).outstanding
+        for node in deployment.cluster:
+            await node.wait_online(timeout=TIMEOUT)
+            kept, _ = await node.query(Ledger.contents(), timeout=TIMEOUT)
+            assert kept == receipts
+
+        # With the new version recorded, a release may drop the old one. Then it is too late to go back.
+        if new.protocols.highest_common(later.protocols) is not None:
+            await deployment.replace(first, later)
+            await deployment.replace(second, later)
+            await deployment.fail_to_replace(third, old)
+            await deployment.serve(leader=third)
     assert {Path(source) for _, source in notified} == {old.source, new.source}
     pairs = {(each.payment.payer, Path(each.leader)) for each in receipts}
     assert pairs == {(client, leader.source) for client in clients for leader in (old, new)}
@@ -91,10 +84,9 @@ def _main() -> None:
     options = parser.parse_args()
 
     async def run(directory: Path) -> dict[str, int]:
-        old = install_previous(directory)
         deployment = Deployment(directory, storage)
         with encrypted_stores(options.encrypted):
-            counts = await upgrade(deployment, old, working_tree(), rolls_back=True)
+            counts = await upgrade(deployment, prepare_releases(directory))
         for node in deployment.cluster if options.encrypted else ():
             with pytest.raises(StorageMismatch, match="no key was given"):
                 read_log(node.storage, data_dir=node.data_dir)

@@ -1,4 +1,4 @@
-"""Many types, each with values that it allows. Both releases import this module."""
+"""Many types, each with values that it allows."""
 
 # Some classes are made at run time, and models get values that they convert.
 # pyright: basic, reportInvalidTypeForm=false, reportArgumentType=false, reportCallIssue=false
