@@ -14,7 +14,6 @@ from mosaik.admin.progress import ProgressTracker, no_progress, warn
 from mosaik.admin.snapshots import SnapshotFiles, run_blocking
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry
-from mosaik.groups.runtime.old_data import is_old_log
 from mosaik.primitives.encryption import keys_in_use
 from mosaik.primitives.entry import Entry
 from mosaik.storage.backup.file import backup_path, write_backup
@@ -85,7 +84,6 @@ def back_up_store(
         require_finished(headers, redacted)
         for header in headers:
             warn_if_fenced(header)
-            _warn_if_old(header, files)
         peer = headers[0].identity.peer
         path = backup_path(target, peer)
         backup_header = BackupHeader.now(
@@ -96,12 +94,6 @@ def back_up_store(
             chunks = encrypt_backup(keys_in_use().keys, chunks)
             size = run_blocking(lambda: write_backup(path, chunks))
     return BackupResult(path, size, headers)
-
-
-def _warn_if_old(header: LogHeader, files: SnapshotFiles) -> None:
-    identity, ref = header.identity, header.snapshot
-    if is_old_log(header.hard_state) or (ref is not None and files.is_old(header, ref)):
-        warn(f"group {short(identity.group)} has data of mosaik 0.9; restore it with 0.10.0")
 
 
 def _with_key_floor(header: LogHeader, data_dir: Path | None) -> LogHeader:

@@ -6,7 +6,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import ProgressCallback, ignore_progress
 from mosaik.admin.restore import warn_if_unencrypted
 from mosaik.encoding.digest import short
@@ -31,7 +30,6 @@ def check_backups(paths: Sequence[Path], report: ProgressCallback = ignore_progr
     files: dict[bytes, Path] = {}
     for path in [file for each in paths for file in _files_in(each)]:
         parts.append(contents := check_backup(path, report))
-        refuse_old_backup(path, contents.logs)
         warn_if_unencrypted(path)
         groups = [header.identity.group for header in contents.logs]
         for group in groups:

@@ -25,7 +25,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from mosaik.admin.node_store import node_store_url
-from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.progress import (
     ProgressCallback,
     ProgressTracker,
@@ -259,15 +258,13 @@ def copy_store(
         if not headers:
             raise ConfigError(f"{source_url} holds no logs, so there is nothing to copy")
         require_finished(headers, source_url)
-        for header in headers:
-            refuse_old_log(header.identity.group, header.hard_state)
         total, peer = sum(header.count for header in headers), headers[0].identity.peer
         files = SnapshotFiles(source, data_dir, snapshots, old.shared.keys)
         new_files = SnapshotFiles(target, data_dir, target_snapshots or snapshots)
         if not new_files.is_located and target_snapshots is None:
             new_files = SnapshotFiles(source, data_dir, snapshots)
         recorded = [header.identity for header in headers if header.snapshot is not None]
-        usable = [(each, files.find_converted(old.log(each))) for each in recorded]
+        usable = [(each, files.find_usable(old.log(each))) for each in recorded]
         refs = [(identity, ref) for identity, ref in usable if ref is not None]
         for identity, _ in refs:
             new_files.require_writable(identity)

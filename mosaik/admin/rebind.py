@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from mosaik.admin.inspect import select_groups
 from mosaik.admin.node_store import node_store_url
-from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.snapshots import SnapshotFiles
 from mosaik.encoding.codec import Codec
 from mosaik.encoding.digest import short
@@ -134,7 +133,6 @@ def rebind_store(
                 f"the log of group {short(old.group)} belongs to another configured group, and this "
                 "one has no log to move; check --group"
             )
-        refuse_old_log(old.group, inspect_log(store.shared, old.group).log.hard_state)
         ref = _find_snapshot(store, old, machine, files) if old.group != identity.group else None
         if old.machine != identity.machine:
             _require_same_kind(store, old, machine)
@@ -158,7 +156,7 @@ def _find_snapshot(
 ) -> SnapshotRef | None:
     log = inspect_log(store.shared, old.group).log
     if machine.supports_snapshots:
-        return files.find_converted(log)
+        return files.find_usable(log)
     if log.last_pruned.index:
         raise ConfigError(
             f"cannot rebind the log: it is pruned, and {type(machine).__name__} cannot restore its "

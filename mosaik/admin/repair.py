@@ -20,7 +20,6 @@ from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.snapshots import has_entry, search_snapshots
 from mosaik.errors import CorruptEntry
@@ -97,11 +96,8 @@ class _LogRepair:
         self._remaining = self._scan()
         self._corrupt_before = _count(self._remaining)
         log = inspect_log(engine, self._group).log
-        refuse_old_log(self._group, log.hard_state)
         self._files = search_snapshots(url, snapshots, log, engine.keys)
         self._snapshot_problem = self._files.check(log)
-        if log.snapshot is not None and not self._snapshot_problem:
-            self._files.refuse_old(log, log.snapshot)
         self._taken = 0
         self._is_fenced = bool(log.hard_state.fenced)
 

@@ -46,7 +46,6 @@ from mosaik.admin.copy import (
     warn_if_incomplete,
 )
 from mosaik.admin.inspect import select_groups
-from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import (
     ProgressCallback,
     ProgressTracker,
@@ -311,8 +310,6 @@ def restore_store(
     """
     groups = [header.identity.group for header in contents.logs]
     paths = dict.fromkeys(groups, backup) if isinstance(backup, Path) else backup
-    for header in contents.logs:
-        refuse_old_backup(paths[header.identity.group], [header])
     plans = {each.header.identity.group: each for each in rewinds}
     require_file_owner(url, data_dir=data_dir)
     files = SnapshotFiles(url, data_dir, snapshots)

@@ -18,14 +18,12 @@ from typing import Any, Final, TypeVar
 
 from mosaik._system.paths import from_url_path
 from mosaik._util.threads import LastingExecutor
-from mosaik.admin.old_data import expected_mark
 from mosaik.admin.progress import warn
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError, CorruptEntry, SnapshotUnavailable, StorageError
-from mosaik.groups.runtime.old_data import is_old_log, is_old_snapshot, old_data_error
 from mosaik.primitives.encryption import Keys, keys_in_use
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
-from mosaik.storage.backup.format import SNAPSHOT_ERRORS, LogHeader, no_snapshot_error
+from mosaik.storage.backup.format import SNAPSHOT_ERRORS, no_snapshot_error
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.offline import require_file_owner
 from mosaik.storage.snapshots import open_snapshot_store
@@ -147,40 +145,14 @@ class SnapshotFiles:
             ) from error
         return recorded
 
-    def find_converted(self, log: GroupLog[Any]) -> SnapshotRef | None:
-        """Like `find_usable`, but raise `StorageMismatch` if that snapshot is of mosaik 0.9."""
-        ref = self.find_usable(log)
-        if ref is not None:
-            self.refuse_old(log, ref)
-        return ref
-
     def find_oldest(self, log: GroupLog[Any]) -> SnapshotRef | None:
-        """Like `find_usable`, but return the oldest such snapshot, or None if the log is not pruned.
-
-        What only mosaik 0.10.0 could convert is left out of the history, with a warning.
-        """
-        name = f"group {short(log.identity.group)}"
-        if is_old_log(log.hard_state) and log.snapshot is not None:
-            warn(f"{name}: mosaik 0.9 wrote this log, so its history begins at its newest snapshot")
-            return self.find_usable(log)
+        """Like `find_usable`, but return the oldest such snapshot, or None if the log is not pruned."""
         if not log.last_pruned.index:
             return None
         for ref in self.list_valid(log.identity):
-            if not _continues(log, ref):
-                continue
-            if ref == log.snapshot or not self.is_old(log, ref):
+            if _continues(log, ref):
                 return ref
-            warn(f"{name}: mosaik 0.9 wrote {ref.name}, so the history begins at the next snapshot")
         return self.find_usable(log)
-
-    def is_old(self, log: GroupLog[Any] | LogHeader, ref: SnapshotRef) -> bool:
-        """Return True if only mosaik 0.10.0 can restore this intact snapshot of a log."""
-        mark = expected_mark(ref, log.snapshot)
-        return self._run(log.identity, lambda archive: is_old_snapshot(archive, ref, mark))
-
-    def refuse_old(self, log: GroupLog[Any], ref: SnapshotRef) -> None:
-        if self.is_old(log, ref):
-            raise old_data_error(f"the snapshot {ref.name} of group {short(log.identity.group)}")
 
     def require_writable(self, identity: LogIdentity) -> None:
         """Fail early if the store is unknown or unreachable, or its node could not read new files."""

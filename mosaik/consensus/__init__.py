@@ -35,7 +35,6 @@ from mosaik.consensus.inputs import InTransit as InTransit
 from mosaik.consensus.inputs import Leave as Leave
 from mosaik.consensus.inputs import Persisted as Persisted
 from mosaik.consensus.inputs import Position as Position
-from mosaik.consensus.inputs import RaiseLogFormat as RaiseLogFormat
 from mosaik.consensus.inputs import ReadRequest as ReadRequest
 from mosaik.consensus.inputs import Received as Received
 from mosaik.consensus.inputs import RecordFence as RecordFence

@@ -222,12 +222,6 @@ class RecordFence(msgspec.Struct, frozen=True):
     index: int
 
 
-class RaiseLogFormat(msgspec.Struct, frozen=True):
-    """A request to raise `HardState.log_format` to at least `log_format`. Raft ignores it."""
-
-    log_format: int
-
-
 #: The inputs after which a step always runs its timers; see `mosaik.consensus.steady`.
 OccasionalInput = (
     WriteRefused
@@ -243,6 +237,5 @@ OccasionalInput = (
     | ChangeSettings
     | BootstrapGate
     | RecordFence
-    | RaiseLogFormat
 )
 Input = Received | Submit | Persisted | ReadRequest | OccasionalInput

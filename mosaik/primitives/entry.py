@@ -63,7 +63,6 @@ class EntryKind(IntEnum):
         NOOP: An empty entry, such as the one that a new leader appends.
         ABANDON: Ends a cluster that holds no commands, so that its members can join another one.
         VERSION: Puts a version of the state machine in force; see `MachineRecord`.
-        VOID: Reserved. mosaik 0.9 wrote it to cancel an earlier command that raised an exception.
         MIGRATION: A part of what a `Machine`'s `migrate` or `on_new_cluster` changed. The parts take
             effect together, at the `VERSION` entry that ends them.
     """
@@ -74,7 +73,6 @@ class EntryKind(IntEnum):
     COMMAND = 4
     ABANDON = 5
     VERSION = 6
-    VOID = 7
     MIGRATION = 8
 
 

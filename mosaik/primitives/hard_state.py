@@ -19,10 +19,8 @@ C = TypeVar("C")
 #: The number of abandoned clusters that a store remembers, so that it can redirect their slow
 #: members.
 ABANDONED_KEPT: Final = 64
-#: The format in which a log starts. That of mosaik 0.9 is 0.
-LOG_FORMAT: Final = 1
-#: The newest format. It adds the entries and snapshots of a purge, and mosaik 0.11 refuses it.
-PURGED_LOG_FORMAT: Final = 2
+#: The format of a log's entries and of its snapshot's metadata.
+LOG_FORMAT: Final = 3
 
 
 class LogId(NamedTuple):
@@ -116,7 +114,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     quarantine: bool = False
     acked_positions: tuple[tuple[Replica, Cursor], ...] = ()
     fenced: int = 0
-    log_format: int = 0
+    log_format: int = LOG_FORMAT
 
     @property
     def is_unfinished_copy(self) -> bool:

@@ -102,8 +102,6 @@ DEFAULT_KEY_LIMITS: Final = KeyLimits(500_000, 24 * 60 * 60 * 1000)
 
 #: The longest read lease in seconds. Every election stops the group's commits for one lease.
 MAX_READ_LEASE: Final = 2
-#: Above every valid ``max_voters``; see `GroupSettings`.
-_LEASE_UNIT: Final = 1_000_000
 
 
 class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -111,31 +109,19 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
 
     The leader exceeds `max_voters` only to move a vote. With `reset_on_state_loss`, a volatile group whose
     majority lost its log bootstraps again instead of blocking. `timeouts` is None until first reconfigured.
-    `key_limits` is None for the defaults.
-
-    `read_lease` shares the field of `max_voters`, whose millions are the lease's milliseconds plus one.
-    mosaik 0.10 would skip a new field, and lead without waiting for the leases. At a `max_voters` out of
-    range it stops, as soon as the configuration is in its log or snapshot.
+    `key_limits` is None for the defaults. `read_lease_ms` is 0 if leases are off.
     """
 
-    voters_and_lease: Annotated[int, msgspec.Meta(ge=1)]
+    max_voters: Annotated[int, msgspec.Meta(ge=1)]
     reset_on_state_loss: bool
     timeouts: Timeouts | None = None
     key_limits: KeyLimits | None = None
+    read_lease_ms: Annotated[int, msgspec.Meta(ge=0, le=MAX_READ_LEASE * 1000)] = 0
 
     @property
-    def max_voters(self) -> int:
-        return self.voters_and_lease % _LEASE_UNIT
-
-    @property
-    def read_lease(self) -> float | None:
-        """The seconds of a read lease: 0 if leases were turned off, and None if they were never on."""
-        units = self.voters_and_lease // _LEASE_UNIT
-        return (units - 1) / 1000 if units else None
-
-    def with_read_lease(self, seconds: float | None) -> GroupSettings:
-        units = 0 if seconds is None else round(seconds * 1000) + 1
-        return msgspec.structs.replace(self, voters_and_lease=self.max_voters + units * _LEASE_UNIT)
+    def read_lease(self) -> float:
+        """The seconds of a read lease; 0 if leases are off."""
+        return self.read_lease_ms / 1000
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
@@ -163,7 +149,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def read_lease(self) -> float:
         """The seconds of a read lease; 0 if leases are off."""
-        return (self.settings.read_lease if self.settings is not None else None) or 0.0
+        return self.settings.read_lease if self.settings is not None else 0.0
 
     def find(self, replica: Replica) -> Member | None:
         for member in self.members:

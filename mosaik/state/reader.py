@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 from mosaik.admin.inspect import select_groups
-from mosaik.admin.old_data import refuse_old_backup
 from mosaik.admin.progress import ProgressTracker, no_progress
 from mosaik.encoding.digest import short
 from mosaik.errors import ConfigError
@@ -47,7 +46,7 @@ class StateReader:
 
     Raises:
         StorageUnavailable: The file cannot be read, or is no backup.
-        StorageMismatch: The backup's key is missing, its format is too new, or it is of mosaik 0.9.
+        StorageMismatch: The backup's key is missing, or this release does not read its format.
         CorruptEntry: The backup is corrupt or truncated.
         ConfigError: ``group`` does not select exactly one group.
     """
@@ -68,8 +67,6 @@ class StateReader:
         with using_keys(self._keys), progress("checking the backup", None) as advance:
             contents = check_backup(self._path, advance)
         self._log = _select(contents.logs, group.hex() if isinstance(group, bytes) else group)
-        with using_keys(self._keys):
-            refuse_old_backup(self._path, [self._log])
         snapshot = self._log.snapshot
         self.first_index: Final[int] = snapshot.last_included.index if snapshot else 1
         self.last_index: Final[int] = self._log.last_id.index

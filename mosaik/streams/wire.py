@@ -18,7 +18,7 @@ from msgspec import Meta
 from mosaik.encoding.codec import PlainCodec
 from mosaik.primitives.peer import MAX_ENTRY_SIZE
 
-PROTOCOL: Final = "mosaik/streams/2"
+PROTOCOL: Final = "mosaik/streams/3"
 #: Seconds allowed for a dial, and for each message of the handshake.
 HANDSHAKE_TIMEOUT: Final = 5.0
 INCARNATION_SIZE: Final = 16

@@ -14,7 +14,7 @@ import pytest
 
 from mosaik.errors import StorageMismatch
 from mosaik.primitives.encryption import using_keys
-from mosaik.primitives.hard_state import PURGED_LOG_FORMAT, WriteBatch
+from mosaik.primitives.hard_state import LOG_FORMAT, WriteBatch
 from mosaik.storage import list_backends, open_storage
 from mosaik.storage.store.format import metadata
 from tests.storage.backends.sql.servers import KINDS, ServerUnderTest, find_or_skip
@@ -108,14 +108,14 @@ def test_log_of_a_later_format_is_refused_and_left_untouched(
     ours = log_identity(peer=PEER)
     with closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store:
         log = store.log(ours)
-        later = msgspec.structs.replace(log.hard_state, log_format=PURGED_LOG_FORMAT + 1)
+        later = msgspec.structs.replace(log.hard_state, log_format=LOG_FORMAT + 1)
         log.write(WriteBatch(hard_state=later, entries=entries(3)))
     with (
         pytest.raises(StorageMismatch, match="Install the newer version"),
         closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store,
     ):
         store.log(ours)
-    monkeypatch.setattr(metadata, "PURGED_LOG_FORMAT", PURGED_LOG_FORMAT + 1)
+    monkeypatch.setattr(metadata, "LOG_FORMAT", LOG_FORMAT + 1)
     with closing(open_storage(durable_backend, peer=PEER, data_dir=tmp_path)) as store:
         assert store.log(ours).hard_state == later
         assert store.log(ours).get_range(1, 3) == entries(3)

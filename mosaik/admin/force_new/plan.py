@@ -51,7 +51,7 @@ from mosaik.primitives.position import Cursor
 from mosaik.storage.store.batch import STORE_ID_SIZE
 from mosaik.storage.store.state import term_at
 
-_VERSION: Final = 2
+_VERSION: Final = 3
 #: The maximum size of a plan file, in bytes.
 MAX_PLAN: Final = 1024 * 1024
 

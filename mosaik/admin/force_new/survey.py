@@ -14,7 +14,6 @@ from mosaik.admin.force_new.outside import (
     read_mark,
     recorded_snapshots,
 )
-from mosaik.admin.old_data import refuse_old_log
 from mosaik.admin.progress import ProgressCallback, index_reporter
 from mosaik.admin.restore import is_bootstrapped, read_config
 from mosaik.admin.snapshots import SnapshotFiles, search_snapshots
@@ -198,7 +197,6 @@ def _read(
         peer, problem = engine.record.peer.hex(), f"corrupt: {error.reason}"
         return SurveyedLog(SurvivingStore(url=display_url, peer=peer, problem=problem), group)
     hard_state, last_id = inspected.log.hard_state, inspected.log.last_id
-    refuse_old_log(group, hard_state)
     corruption = find_corruption(inspected, report)
     problem = find_problem(inspected)
     # A log that awaits repair by a leader still has its later entries, and may be the longest.
@@ -244,7 +242,7 @@ def _read(
 
 def find_snapshot(log: GroupLog[Any], files: SnapshotFiles) -> SnapshotRef | None:
     """Return the snapshot with which a log can start a new cluster; see `SnapshotFiles.find_usable`."""
-    ref = files.find_converted(log)
+    ref = files.find_usable(log)
     if ref is not None and ref.last_included.index > log.last_id.index:
         raise CorruptEntry(
             log.last_id.index + 1,

@@ -161,8 +161,12 @@ def _initial_settings(core: Core) -> GroupSettings:
     """Return the proposer's own settings, with room for every voter that a peer expects."""
     max_voters = max(core.parameters.max_voters, _expected_voters(core))
     own = core.parameters
-    settings = GroupSettings(max_voters, own.reset_on_state_loss, key_limits=own.key_limits)
-    return settings.with_read_lease(own.read_lease) if own.read_lease else settings
+    return GroupSettings(
+        max_voters,
+        own.reset_on_state_loss,
+        key_limits=own.key_limits,
+        read_lease_ms=round(own.read_lease * 1000),
+    )
 
 
 def _may_cluster_exist(core: Core) -> bool:

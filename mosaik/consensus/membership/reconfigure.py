@@ -97,8 +97,6 @@ def propose(
     core: Core, configuration: Configuration, settings: GroupSettings | None = None
 ) -> None:
     """Append a configuration, which takes effect at once. By default, it keeps the current settings."""
-    if settings and settings.read_lease is None and core.settings.read_lease is not None:
-        settings = settings.with_read_lease(0.0)  # mosaik 0.10 would not wait for the last leases.
     configuration = replace(configuration, settings=settings or core.settings)
     core.append(EntryKind.CONFIG, [configuration_codec.encode(configuration)])
     leader.track_members(core)

@@ -24,7 +24,7 @@ from mosaik.consensus.state.core import Core
 from mosaik.primitives.membership import Member, Role
 
 
-def on_status(core: Core, peer: bytes, zone: str | None) -> None:
+def on_status(core: Core, peer: bytes, zone: str) -> None:
     """Record a peer's zone, and forget those of peers that are neither bonded nor members."""
     core.zones.of_peer = {
         each: name
@@ -98,12 +98,6 @@ def next_move(core: Core, learners: Sequence[Member]) -> Member | None:
     if _is_spread(core, voters):
         return None
     wanted = _wanted(core, learners)
-    if not _is_spread(core, wanted) or any(_ignores_zones(core, each) for each in voters + wanted):
+    if not _is_spread(core, wanted):
         return None
     return _first_learner(wanted) or voters[-1]
-
-
-def _ignores_zones(core: Core, member: Member) -> bool:
-    """Return True if a member runs mosaik 0.11. As the leader, it would not finish a move."""
-    peer = core.peers.get(member.replica.peer)
-    return peer is not None and peer.status is not None and peer.status.zone is None

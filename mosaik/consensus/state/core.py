@@ -80,7 +80,6 @@ from mosaik.errors import InternalError
 from mosaik.primitives.entry import EntryKind
 from mosaik.primitives.hard_state import (
     ABANDONED_KEPT,
-    LOG_FORMAT,
     HardState,
     LogId,
     SnapshotRef,
@@ -159,7 +158,6 @@ class Core:
         self.abandoned = dict(hard.abandoned)
         self.quarantined = hard.quarantine
         self.fenced = hard.fenced
-        self._log_format = max(hard.log_format, LOG_FORMAT)
         self.acked_positions = dict(hard.acked_positions)
         self.summary = LogSummary.recover(hard, recovered.configurations, last_index)
         self._read_configuration()
@@ -641,11 +639,6 @@ class Core:
             self.fenced = index
             self.mark_dirty()
 
-    def raise_log_format(self, log_format: int) -> None:
-        if log_format > self._log_format:
-            self._log_format = log_format
-            self.mark_dirty()
-
     def quarantine(self, reason: str) -> None:
         """Stop taking part permanently, because this store was rolled back."""
         self.quarantined = True
@@ -743,6 +736,5 @@ class Core:
             abandoned=tuple(self.abandoned.items()),
             quarantine=self.quarantined,
             fenced=self.fenced,
-            log_format=self._log_format,
             acked_positions=tuple(sorted(self.acked_positions.items())),
         )

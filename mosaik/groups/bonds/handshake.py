@@ -24,7 +24,7 @@ from mosaik.encoding.digest import DIGEST_SIZE
 from mosaik.errors import CodecError, GroupError
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.connection import SharedConnection
-from mosaik.groups.bonds.versions import PROTOCOL_0_11, SUPPORTED, VersionRange
+from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 from mosaik.groups.bonds.wire import (
     MAX_HANDSHAKE,
     HandshakeEnd,
@@ -147,11 +147,10 @@ class Handshake:
         if version is None:
             ours = self._versions
             older = self._me if ours.highest < theirs.highest else link.remote
-            step = " to 0.11.0 first" if theirs.highest < PROTOCOL_0_11 <= ours.lowest else ""
             raise HandshakeFailed(
                 CloseReason.INCOMPATIBLE_VERSION,
                 f"no common protocol version: {self._me.short} speaks {ours} and "
-                f"{link.remote.short} speaks {theirs}; upgrade mosaik on {older.short}{step}",
+                f"{link.remote.short} speaks {theirs}; upgrade mosaik on {older.short}",
             )
         return version
 

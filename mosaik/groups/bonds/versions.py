@@ -34,9 +34,7 @@ class VersionRange(NamedTuple):
 
 #: The range of a peer that states none.
 FIRST: Final = VersionRange(1, 1)
-#: The version of mosaik 0.11. The log of a plain `StateMachine` may still record 5.
-PROTOCOL_0_11: Final = 6
 #: The version of mosaik 0.12, whose records of a `Machine` have a typed schema.
 PROTOCOL_0_12: Final = 7
-#: The range of this release. Versions 1, 2 and 4 were never released, and 0.10 speaks 5.
-SUPPORTED: Final = VersionRange(PROTOCOL_0_11, PROTOCOL_0_12)
+#: The range of this release.
+SUPPORTED: Final = VersionRange(8, 8)

@@ -27,8 +27,6 @@ MAX_HANDSHAKE: Final = 1024 * 1024
 #: The most bytes of a snapshot in one message, and the most that may be requested but not yet sent.
 MAX_SNAPSHOT_CHUNK: Final = 32 * 1024
 MAX_SNAPSHOT_WINDOW: Final = 256 * MAX_SNAPSHOT_CHUNK
-#: The window on a short link. A member of mosaik 0.11 ends the bond if it is asked for more.
-BASE_SNAPSHOT_WINDOW: Final = 16 * MAX_SNAPSHOT_CHUNK
 #: The most members whose match index a `StatusReply` carries.
 MAX_STATUS_MEMBERS: Final = 1024
 
@@ -342,7 +340,7 @@ class StatusReply(_Message, frozen=True, tag=41):
 
 
 class DrainTasks(_Message, frozen=True, tag=42):
-    """The sender stops within ``grace_ms``, which ends the quorum. It needs `PROTOCOL_0_12`."""
+    """The sender stops within ``grace_ms``, which ends the quorum."""
 
     grace_ms: Count
 

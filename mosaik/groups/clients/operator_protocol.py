@@ -55,7 +55,7 @@ from mosaik.groups.runtime.machine.task_reports import TaskReport
 from mosaik.primitives.ids import Digest, PeerId
 from mosaik.transport.contract import MAX_FIRST_FRAME, MAX_FRAME, CloseReason, Link
 
-OPERATOR_PROTOCOL: Final = "mosaik/operator/2"
+OPERATOR_PROTOCOL: Final = "mosaik/operator/3"
 #: Seconds between the empty frames of a member that is working on a request.
 KEEP_ALIVE_INTERVAL: Final = 0.5
 #: Seconds that an operator has to send its request, and to acknowledge a block.

@@ -18,8 +18,7 @@ from mosaik.errors import (
     QueryOffline,
     VersionNotInForce,
 )
-from mosaik.groups.bonds.versions import PROTOCOL_0_11
-from mosaik.groups.config import LEASES_NEED_UPGRADE, SETTINGS, ConsensusConfig
+from mosaik.groups.config import SETTINGS, ConsensusConfig
 from mosaik.groups.runtime.closing import drain_requests
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport, describe_stop
@@ -212,9 +211,6 @@ async def _try_reconfigure(
             return current
         _require_feasible(configuration, wanted)
         _require_reversible(wanted, known=(declared, current))
-        starts_leases = wanted.read_lease and not current.read_lease
-        if starts_leases and not running.host.activation.protocol.allows(PROTOCOL_0_11):
-            raise VersionNotInForce(LEASES_NEED_UPGRADE)
         if running.view is not None:
             running.port.push(ChangeSettings(index, wanted.settings()))
     with suppress(TimeoutError):

@@ -73,7 +73,6 @@ from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.row_storage import RowStorage
 from mosaik.groups.runtime.machine.versions.code import require_stored_record
 from mosaik.groups.runtime.machine.versions.unpinned import refuse_unpinned
-from mosaik.groups.runtime.old_data import refuse_old_data
 from mosaik.groups.runtime.port import CorePort
 from mosaik.groups.runtime.purge.member import PlannedReopen, Purger
 from mosaik.groups.runtime.requests.owner import Requests
@@ -94,7 +93,7 @@ from mosaik.groups.runtime.snapshots.store_choice import choose_store
 from mosaik.groups.runtime.snapshots.transfer import SnapshotTransfers
 from mosaik.groups.runtime.state import GroupState
 from mosaik.primitives.hard_state import LogId
-from mosaik.state_machine.protocol.state_machine import StateMachine, internals_of
+from mosaik.state_machine.protocol.state_machine import StateMachine
 from mosaik.storage import GroupLog
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.transient import is_transient
@@ -348,7 +347,7 @@ class RunningGroup:
         self._last_log = opened.storage
         try:
             if not self._served:
-                await self._refuse_old_data(opened)
+                await refuse_unpinned(self.host.applier.code, opened)
                 self._sole_store = opened.describe().url if _is_sole(opened) else ""
                 await require_stored_record(self.host.applier.code, opened)
                 if opened.store.keys and (archive := self._open_archive(opened)):
@@ -410,11 +409,6 @@ class RunningGroup:
                 await self.snapshots.wait_idle()
             finally:
                 await opened.close()
-
-    async def _refuse_old_data(self, opened: OpenedLog) -> None:
-        stored, mark = opened.recovered, internals_of(self.machine).snapshot_mark
-        await refuse_old_data(stored.hard_state, stored.snapshot, self._open_archive(opened), mark)
-        await refuse_unpinned(self.host.applier.code, opened)
 
     async def _search_earlier_cluster(self, opened: OpenedLog) -> None:
         self.guard.earlier_cluster = await search_database(self.config, opened)

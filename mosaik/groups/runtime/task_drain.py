@@ -20,7 +20,6 @@ from typing import Final
 
 from mosaik.groups.bonds.bond import Bond
 from mosaik.groups.bonds.statuses import PeerStatuses
-from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.bonds.wire import DrainTasks, TasksDrained
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.port import CorePort
@@ -68,9 +67,7 @@ class TaskDrain:
         if port.is_quorum(lambda peer: peer in answers and not answers[peer].draining):
             return
         bonds = filter(None, map(port.bonds.get, answers))
-        await asyncio.gather(
-            *(self._ask(it) for it in bonds if it.protocol_version >= PROTOCOL_0_12)
-        )
+        await asyncio.gather(*map(self._ask, bonds))
 
     async def _ask(self, bond: Bond) -> None:
         replied = self._replies[bond] = asyncio.Event()

@@ -5,8 +5,7 @@ from typing import Final
 
 import msgspec
 
-from mosaik.errors import ConfigError, VersionNotInForce
-from mosaik.groups.bonds.versions import PROTOCOL_0_12
+from mosaik.errors import ConfigError
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.sweep_reports import SweepReport
 
@@ -63,12 +62,6 @@ async def cancel_timer(running: RunningGroup, key: str) -> bool:
 async def retry_timer(running: RunningGroup, key: str) -> bool:
     """Make a failed timer due through the log. Return False if there was none."""
     command = running.host.kind.schedule().retry(key)
-    await catch_up(running)
-    if not running.host.activation.protocol.allows(PROTOCOL_0_12):
-        raise VersionNotInForce(
-            "a retry needs mosaik 0.12 on every member. The timer is tried again by itself within "
-            "5 minutes"
-        )
     applied = await running.requests.execute_in_session(command, None, None)
     return bool(applied.result)
 

@@ -32,7 +32,7 @@ from mosaik.machines.machine.declarations.tasks import (
     warn_of_unlisted_tasks,
 )
 from mosaik.machines.machine.evaluation.effects import MAX_COMMAND_BYTES
-from mosaik.machines.machine.evaluation.runner import SNAPSHOT_MARK, Runner
+from mosaik.machines.machine.evaluation.runner import Runner
 from mosaik.machines.machine.evaluation.transaction import Transaction
 from mosaik.machines.machine.metaclass import MachineMeta, is_internal, replaces_method
 from mosaik.machines.machine.views.access import changed_by_query
@@ -404,7 +404,6 @@ class Machine(StateMachine[Command[Any], Query[Any], Any], metaclass=MachineMeta
             self._mosaik_runner.history,
             is_event_chunk=is_event_chunk,
             may_hold_old_events=self._mosaik_runner.may_hold_old_events,
-            snapshot_mark=SNAPSHOT_MARK,
             measure=lambda: StateSize(attributes=self._mosaik_runner.attribute_sizes()),
             max_command_bytes=MAX_COMMAND_BYTES,
             commands=definition.command_calls,

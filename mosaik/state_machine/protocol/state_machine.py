@@ -129,7 +129,6 @@ class Internals(NamedTuple):
             cannot be rejected and return an immutable value. It returns their results.
         is_event_chunk: Tells the chunks of a snapshot that hold emitted events.
         may_hold_old_events: Returns True unless the history is known to have no event of mosaik 0.9.
-        snapshot_mark: The first chunk of every snapshot, if those of mosaik 0.9 lack it and cannot be read.
         typed_results: The results that are encoded by their declared types.
         isolates_queries: False if `query` runs no code of the application, and uses no context variable.
         measure: Returns the size of the state. It must be quick.
@@ -157,7 +156,6 @@ class Internals(NamedTuple):
     apply_plain: Callable[[Sequence[Any]], list[Any]] | None = None
     is_event_chunk: Callable[[bytes], bool] = lambda _: False
     may_hold_old_events: Callable[[], bool] = lambda: False
-    snapshot_mark: bytes = b""
     typed_results: TypedResults = NO_TYPED_RESULTS
     isolates_queries: bool = True
     measure: Callable[[], StateSize] = StateSize

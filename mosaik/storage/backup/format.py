@@ -75,6 +75,7 @@ from mosaik.primitives.encryption import (
 )
 from mosaik.primitives.entry import Corruption, Entry, join_sealed, split_sealed
 from mosaik.primitives.hard_state import HardState, LogId, SnapshotRef
+from mosaik.primitives.old_release import old_data_error
 from mosaik.primitives.position import Count
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -86,7 +87,7 @@ T = TypeVar("T")
 
 #: The errors for a snapshot that is missing, unreachable or corrupt.
 SNAPSHOT_ERRORS: Final = (SnapshotUnavailable, InvalidSnapshot)
-BACKUP_FORMAT: Final = 2
+BACKUP_FORMAT: Final = 3
 _MAGIC: Final = b"MSKB"
 _ENCRYPTED_MAGIC: Final = b"MSKE"
 _ENCRYPTED_PREAMBLE: Final = struct.Struct(">4s8s16sI")
@@ -549,10 +550,7 @@ class _Reader:
                 f"mosaik reads only up to {BACKUP_FORMAT}; upgrade mosaik"
             )
         if version < BACKUP_FORMAT:
-            raise StorageMismatch(
-                f"the backup {self._name} has format {version}, which no release of mosaik reads; "
-                "make a new backup"
-            )
+            raise old_data_error(f"the backup {self._name}")
         self._digest.update(header)
 
     def _frame(self) -> tuple[int, bytes]:

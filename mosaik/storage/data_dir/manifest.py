@@ -24,9 +24,12 @@ from mosaik._system.sharing import rename_over, when_unused
 from mosaik._system.syncs import sync_directory, sync_file
 from mosaik._system.users import copy_owner, is_root
 from mosaik.errors import ConfigError, StorageFull, StorageUnavailable, UnexpectedStore
+from mosaik.primitives.old_release import old_data_error
 from mosaik.storage.contract import LogIdentity
 from mosaik.storage.url import StorageURL
 
+#: The format of an entry. One of format 1 has the same fields, and is refused.
+FORMAT: Final = 2
 _DIRECTORY: Final = "manifest"
 #: In bytes. An entry is a URL of at most 8,192 characters and a few ids.
 _MAX_SIZE: Final = 64 * 1024
@@ -53,7 +56,7 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
             join.
     """
 
-    format: Literal[1]
+    format: Literal[1, 2]
     group: _Id
     key: _Id
     machine: str
@@ -82,7 +85,8 @@ _listings: Final[WeakValueDictionary[Path, _Listing]] = WeakValueDictionary()
 class Manifest:
     """The manifest of one data directory.
 
-    Methods raise `StorageUnavailable` or `StorageFull` if a file cannot be read or written.
+    Methods raise `StorageUnavailable` or `StorageFull` if a file cannot be read or written, and
+    `StorageMismatch` for an entry of an earlier format.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -208,6 +212,8 @@ class Manifest:
                 "and that its volume is mounted, then delete the file; the next start writes it again",
                 found="a corrupt manifest entry",
             ) from error
+        if entry.format < FORMAT:
+            raise old_data_error(f"the data directory {self.data_dir}")
         return msgspec.structs.replace(entry, url=entry.url.replace(_DATA_DIR, self._prefix, 1))
 
 

@@ -45,7 +45,13 @@ from mosaik.errors import (
 from mosaik.primitives.membership import is_successor
 from mosaik.storage.adapter.plugin import opens_by_url
 from mosaik.storage.contract import Capability, LogIdentity
-from mosaik.storage.data_dir.manifest import Manifest, ManifestEntry, same_location, without_secrets
+from mosaik.storage.data_dir.manifest import (
+    FORMAT,
+    Manifest,
+    ManifestEntry,
+    same_location,
+    without_secrets,
+)
 from mosaik.storage.data_dir.unrestored import Unrestored
 from mosaik.storage.engine import Probe
 from mosaik.storage.protocol import AnyStorage
@@ -225,7 +231,7 @@ class StoreCheck:
         # A leader never overwrites its own entries, so only this index never decreases within a term.
         index = tail.index if tail.term == hard.term else 0
         return ManifestEntry(
-            format=1,
+            format=FORMAT,
             group=self._identity.group.hex(),
             key=self._identity.key.hex(),
             machine=self._identity.machine,

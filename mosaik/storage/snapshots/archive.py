@@ -96,16 +96,8 @@ class SnapshotArchive:
             await self.watch.put(name, blocks)
         return encoder.ref(name)
 
-    async def write_raw(
-        self,
-        ref: SnapshotRef,
-        blocks: AsyncIterable[bytes],
-        on_stored: Callable[[bytes | None], None] = lambda _: None,
-    ) -> SnapshotRef:
-        """Store the bytes from any node's `read_raw`, if they are ``ref``. Return the local reference.
-
-        ``on_stored`` gets the snapshot's first chunk, which spares the caller a read.
-        """
+    async def write_raw(self, ref: SnapshotRef, blocks: AsyncIterable[bytes]) -> SnapshotRef:
+        """Store the bytes from any node's `read_raw`, if they are ``ref``. Return the local reference."""
         name = self._name(ref.last_included, ref.digest)
         decoder = self._decoder(name, ref)
 
@@ -117,7 +109,6 @@ class SnapshotArchive:
 
         async with aclosing(check()) as checked:
             await self.watch.put(name, checked)
-        on_stored(decoder.first_chunk)
         return msgspec.structs.replace(ref, name=name)
 
     async def read(self, ref: SnapshotRef) -> AsyncGenerator[bytes, None]:

@@ -30,9 +30,10 @@ from blake3 import blake3
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, FrameTooLarge, InvalidSnapshot
 from mosaik.primitives.hard_state import LogId, SnapshotMetadata, SnapshotRef
+from mosaik.primitives.old_release import old_data_error
 
 MAGIC: Final = b"MOSAIKSN"
-VERSION: Final = 1
+VERSION: Final = 2
 #: The maximum number of uncompressed bytes in a block.
 BLOCK_SIZE: Final = 1 << 20
 #: The maximum size of a chunk in bytes. A reader holds one whole chunk in memory.
@@ -147,7 +148,7 @@ class Decoder:
     """Checks the bytes of a file and extracts its chunks: `feed` and `record`, then `finish`.
 
     Every method raises `InvalidSnapshot` as soon as the bytes are known to be wrong. The file must
-    belong to ``group`` and match ``expected``, except for its name.
+    belong to ``group`` and match ``expected``, except for its name. An earlier format is a `StorageMismatch`.
     """
 
     def __init__(
@@ -159,10 +160,10 @@ class Decoder:
         self._output = bytearray()
         self._stored, self._plain = _Tally(), _Tally()
         self._header: Header | None = None
+        self._version = 0
         self._has_ended = False
         self.last_checksum = b""
         """The checksum of the last decoded record."""
-        self.first_chunk: bytes | None = None
 
     @property
     def header(self) -> Header | None:
@@ -194,6 +195,9 @@ class Decoder:
         checksum = self._stored.digest()[:_CHECKSUM_SIZE]
         if self._take(_CHECKSUM_SIZE) != checksum:
             raise self._invalid(f"is corrupt: the record at byte {offset} fails its checksum")
+        # Only now, because the checksum shows that the version is not a corrupt one.
+        if self._version < VERSION:
+            raise old_data_error(f"the snapshot {self._name}", self._url)
         self.last_checksum = checksum
         if self._expected is not None and self._stored.size > self._expected.size:
             raise self._invalid(f"is longer than the expected {self._expected.size} bytes")
@@ -232,6 +236,7 @@ class Decoder:
                 f"has format version {version}, but this mosaik reads only up to {VERSION}",
                 remedy="Upgrade mosaik",
             )
+        self._version = version
 
     def _read_header(self, payload: bytes) -> None:
         try:
@@ -270,8 +275,6 @@ class Decoder:
                 break
             chunks.append(bytes(memoryview(output)[_CHUNK.size : end]))
             del output[:end]
-        if chunks and self.first_chunk is None:
-            self.first_chunk = chunks[0]
         return chunks
 
     def _read_end(self, payload: bytes) -> None:

@@ -178,7 +178,7 @@ async def test_declared_lease_is_recorded_and_is_no_part_of_the_group_id(tmp_pat
 
 
 def test_forced_cluster_keeps_a_declared_lease() -> None:
-    settings = GroupSettings(5, False).with_read_lease(0.1)
+    settings = GroupSettings(5, False, read_lease_ms=100)
     assert kept_settings(Configuration(settings=settings)) == settings
 
 

@@ -14,7 +14,7 @@ import pytest
 from mosaik import Digest, Group, Since, SnapshotPolicy
 from mosaik.errors import GroupTerminated
 from mosaik.groups.bonds import handshake
-from mosaik.groups.bonds.versions import PROTOCOL_0_11, VersionRange
+from mosaik.groups.bonds.versions import VersionRange
 from mosaik.groups.runtime.machine.versions import protocol
 from mosaik.machines import ApplyContext, StateMachine
 from mosaik.storage.snapshots.file import FileSnapshotStore
@@ -25,11 +25,11 @@ AnyMachine = StateMachine[Any, Any, Any]
 
 
 @contextmanager
-def previous_release() -> Generator[None]:
-    """Let the nodes that start meanwhile speak only the protocol of 0.11."""
+def speaking(versions: VersionRange) -> Generator[None]:
+    """Let the nodes that start meanwhile speak these versions of the protocol."""
     with pytest.MonkeyPatch.context() as patch:
         for module in (handshake, protocol):
-            patch.setattr(module, "SUPPORTED", VersionRange(PROTOCOL_0_11, PROTOCOL_0_11))
+            patch.setattr(module, "SUPPORTED", versions)
         yield
 
 

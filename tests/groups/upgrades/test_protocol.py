@@ -1,25 +1,38 @@
-"""When a group learns that every member has this release of mosaik."""
+"""When a group learns that every member speaks a new protocol version."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from unittest.mock import patch
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager
+from typing import Final
 
 import pytest
 
-from mosaik.errors import VersionNotInForce
 from mosaik.groups import Observer
-from mosaik.groups.bonds.versions import PROTOCOL_0_11, PROTOCOL_0_12
+from mosaik.groups.bonds.versions import SUPPORTED, VersionRange
 from mosaik.groups.runtime.machine.versions.activation import Activation
 from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.primitives.machine_record import MachineRecord, protocol_of, with_protocol
-from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes, previous_release
+from tests.groups.upgrades.support import V1, V2, Add, Node, Nodes, speaking
 from tests.planting import Change, edits
 from tests.waiting import until
 
+PREVIOUS: Final = SUPPORTED.highest
+NEXT: Final = PREVIOUS + 1
+
+
+@pytest.fixture(autouse=True)
+def next_release() -> Iterator[None]:
+    with speaking(VersionRange(PREVIOUS, NEXT)):
+        yield
+
+
+def previous_release() -> AbstractContextManager[None]:
+    return speaking(SUPPORTED)
+
 
 def is_allowed(node: Node) -> bool:
-    return node.group._running.host.activation.protocol.allows(PROTOCOL_0_12)
+    return node.group._running.host.activation.protocol.allows(NEXT)
 
 
 async def recorded(node: Node) -> int:
@@ -42,24 +55,8 @@ async def test_new_group_starts_with_protocol_and_keeps_it_in_snapshot(nodes: No
     await node.group.snapshot()
     with previous_release():  # It records nothing itself.
         await node.restart(V1())
-    assert await recorded(node) == PROTOCOL_0_12
+    assert await recorded(node) == NEXT
     assert not is_allowed(node)
-
-
-async def test_group_that_records_protocol_5_serves_and_its_leases_wait_for_every_member(
-    nodes: Nodes,
-) -> None:
-    with patch.object(GroupProtocol, "common_to", return_value=5):
-        await nodes.form(V1(), V1(), V1())
-        leader, _, other = await nodes.by_role()
-        await other.group.close()
-        await until(lambda: len(list(leader.group.bonds())) == 1)
-    assert await recorded(leader) == 5
-    with pytest.raises(VersionNotInForce, match="on every member"):
-        await leader.group.reconfigure(read_lease=0.01)
-    other.start(V1())
-    await until(lambda: is_allowed(leader))
-    await leader.group.reconfigure(read_lease=0.01)
 
 
 async def test_protocol_is_recorded_without_changing_version_in_force(nodes: Nodes) -> None:
@@ -68,7 +65,7 @@ async def test_protocol_is_recorded_without_changing_version_in_force(nodes: Nod
     before = node.group._running.host.applier.machine_record
     await node.restart(V2(), auto_upgrade=False)
     await until(lambda: is_allowed(node))
-    assert node.group._running.host.applier.machine_record == with_protocol(before, PROTOCOL_0_12)
+    assert node.group._running.host.applier.machine_record == with_protocol(before, NEXT)
     await node.group.upgrade()
     assert is_allowed(node)
 
@@ -82,11 +79,11 @@ async def test_protocol_waits_for_old_observer_and_for_member_without_bond(nodes
     for node in (first, second, third):
         await node.restart(V1())
     await until(lambda: all(len(list(node.group.bonds())) == 3 for node in nodes))
-    assert await recorded(first) == PROTOCOL_0_11
+    assert await recorded(first) == PREVIOUS
     await third.group.close()  # It may come back with any code.
     await observer.restart(V1(), leadership=Observer())
     await until(lambda: len(list(observer.group.bonds())) == 2)
-    assert await recorded(first) == PROTOCOL_0_11
+    assert await recorded(first) == PREVIOUS
     assert not is_allowed(first)
     third.start(V1())
     await until(lambda: all(map(is_allowed, nodes)))
@@ -105,7 +102,7 @@ async def test_recorded_protocol_outlasts_outage_but_pauses_for_rolled_back_memb
         await other.start(V1()).when().online()
     await until(lambda: len(list(leader.group.bonds())) == 2)
     assert not is_allowed(leader)
-    assert await recorded(leader) == PROTOCOL_0_12
+    assert await recorded(leader) == NEXT
     await other.restart(V1())
     assert is_allowed(leader)
 

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from mosaik.consensus import ChangeSettings, Input
 from mosaik.primitives.membership import GroupSettings, Timeouts
 from tests.simulation.checks.read_lease import READ_LEASES
@@ -296,7 +298,9 @@ class Faults:
         node = self._random_node()
         if node is not None and node.core is not None:
             core = node.core._core
-            settings = core.settings.with_read_lease(self.rng.choice(READ_LEASES))
+            settings = replace(
+                core.settings, read_lease_ms=round(self.rng.choice(READ_LEASES) * 1000)
+            )
             self.simulation.step(node, (ChangeSettings(core.config_index, settings),))
             if (
                 self.rng.random() < 0.3

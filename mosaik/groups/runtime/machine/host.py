@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Final, Protocol
 
-from mosaik.consensus import RaiseLogFormat
 from mosaik.errors import GroupTerminated
 from mosaik.groups.results import Pending, Watch
 from mosaik.groups.runtime.machine.apply import AnyMachine, Applier
@@ -13,7 +12,6 @@ from mosaik.groups.runtime.machine.kind_choice import kind_of
 from mosaik.groups.runtime.machine.versions.activation import Activation, VersionGate
 from mosaik.groups.runtime.machine.watchers import Watchers
 from mosaik.groups.runtime.port import CorePort
-from mosaik.primitives.hard_state import PURGED_LOG_FORMAT
 from mosaik.state_machine.protocol.context import ApplyContext
 from mosaik.state_machine.protocol.state_machine import internals_of
 
@@ -78,13 +76,7 @@ class MachineHost:
         history = internals_of(self.machine).event_history
         if history is not None and self.applier.sessions.purge.index == index:
             history.drop_before(history.revision + 1)
-        self.update_log_format()
         self.on_purge()
-
-    def update_log_format(self) -> None:
-        """Have a purged log say so, because mosaik 0.11 would take its snapshots for lost."""
-        if self.applier.sessions.purge.index:
-            self._port.push(RaiseLogFormat(PURGED_LOG_FORMAT))
 
     def _query_context(self) -> ApplyContext:
         return self.applier.context_at(self._log_time())
@@ -136,7 +128,6 @@ class MachineHost:
         self.requests.on_restored(self.applier.applied)
         self._publisher.on_restored(self.applier.applied, self.applier.version)
         self._on_state_replaced()
-        self.update_log_format()
         self.on_purge()
 
     def _on_state_replaced(self) -> None:

@@ -7,8 +7,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline, VersionNotInForce
-from mosaik.groups.bonds.versions import PROTOCOL_0_12
+from mosaik.errors import ConfigError, Offline, OutcomeUnknown, QueryOffline
 from mosaik.groups.runtime.lifecycle import RunningGroup
 from mosaik.groups.runtime.machine.purge_record import Begin
 from mosaik.groups.runtime.machine.sweep_reports import describe_sweep
@@ -85,11 +84,6 @@ async def begin_purge(running: RunningGroup) -> int:
         await catch_up(running)
     except QueryOffline as error:
         raise Offline(f"the purge has not begun: {error}") from error
-    if not running.host.activation.protocol.allows(PROTOCOL_0_12):
-        raise VersionNotInForce(
-            "a purge needs mosaik 0.12 on every member. Upgrade the others, and start or remove "
-            "those that are down"
-        )
     held = {"deletion": "retired values", "backfill": "the keys of deleted rows"}
     remains = [
         f"{held[each.kind]}, because {describe_sweep(each)} had not ended; purge again after it"

@@ -30,7 +30,6 @@ from mosaik._util.threads import LastingExecutor
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import ApplyError, CodecError, InvalidSnapshot, SnapshotUnavailable
 from mosaik.groups.runtime.machine.apply import AnyMachine
-from mosaik.groups.runtime.machine.purge_record import PurgeRecord
 from mosaik.groups.runtime.machine.session_table import SessionState, size_of_row, without_purged
 from mosaik.primitives.hard_state import SnapshotRef
 from mosaik.state_machine.protocol.isolation import Isolation
@@ -38,9 +37,8 @@ from mosaik.state_machine.protocol.state_machine import Hasher, internals_of
 from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.format import BLOCK_SIZE
 
-_VERSION: Final = 4
-#: Version 4 adds the row of a purge. A snapshot without one keeps the version that mosaik 0.11 reads.
-_UNPURGED_VERSION: Final = 3
+#: The version of the layout above.
+LAYOUT: Final = 5
 #: The bytes in a chunk of sessions, and those that pass to a restoring thread at once.
 _BATCH_BYTES: Final = 256 * 1024
 #: The most chunks that pass from the encoding thread to the loop at once.
@@ -53,10 +51,6 @@ _ROW_BYTES: Final = 32
 
 _version_codec: Final[Codec[int]] = PlainCodec(int)
 _rows_codec: Final[Codec[list[SessionState]]] = PlainCodec(list[SessionState], limit=sys.maxsize)
-#: The chunk that precedes those of the state machine.
-END_OF_SESSIONS: Final = _rows_codec.encode([])
-#: The first chunk of a purged group's snapshot.
-PURGED_LAYOUT: Final = _version_codec.encode(_VERSION)
 
 
 @contextmanager
@@ -125,11 +119,10 @@ class Capture:
         return batch
 
     def _encode(self) -> Iterator[bytes]:
-        is_purged = any(isinstance(row, PurgeRecord) for row in self._sessions)
-        yield PURGED_LAYOUT if is_purged else _version_codec.encode(_UNPURGED_VERSION)
+        yield _version_codec.encode(LAYOUT)
         if self._sessions:
             yield from map(_rows_codec.encode, self._rows())
-        yield END_OF_SESSIONS
+        yield _rows_codec.encode([])
         for chunk in chain(self._first, self._rest):
             if self._hasher is not None:
                 self._hasher.update(chunk)
@@ -280,9 +273,9 @@ def decode_sessions(chunks: Iterable[bytes]) -> list[SessionState]:
     """Read the chunks that precede those of the state machine."""
     remaining = iter(chunks)
     version = _version_codec.decode(next(remaining, b""))
-    if version not in (_UNPURGED_VERSION, _VERSION):
-        remedy = "upgrade mosaik" if version > _VERSION else "no release of mosaik wrote it"
-        raise CodecError(f"its layout has version {version}, not {_VERSION}; {remedy}")
+    if version != LAYOUT:
+        remedy = "upgrade mosaik" if version > LAYOUT else "no release of mosaik wrote it"
+        raise CodecError(f"its layout has version {version}, not {LAYOUT}; {remedy}")
     sessions: list[SessionState] = []
     while rows := _rows_codec.decode(next(remaining, b"")):
         sessions += rows

@@ -27,9 +27,8 @@ from typing import Final
 from mosaik.encoding.digest import short
 from mosaik.errors import InvalidSnapshot, ProtocolViolation, SnapshotUnavailable
 from mosaik.groups.bonds.bond import Bond, Bonds
-from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.bonds.wire import (
-    BASE_SNAPSHOT_WINDOW,
+    MAX_SNAPSHOT_CHUNK,
     MAX_SNAPSHOT_WINDOW,
     SnapshotChunk,
     SnapshotCredit,
@@ -47,6 +46,8 @@ STALL_TIMEOUT: Final = 30.0
 #: Seconds between two log messages about the progress.
 _LOG_INTERVAL: Final = 5.0
 _MIN_WINDOW: Final = 8 * 1024
+#: The window's limit on a short link.
+SHORT_LINK_WINDOW: Final = 16 * MAX_SNAPSHOT_CHUNK
 #: The bytes per second that the window's limit allows on a long link.
 _LONG_LINK_RATE: Final = 20 * 1024 * 1024
 
@@ -54,8 +55,7 @@ _LONG_LINK_RATE: Final = 20 * 1024 * 1024
 class Window:
     """The bytes to request ahead, such that chunks delay other messages by ``max_delay`` s at most."""
 
-    def __init__(self, max_delay: float, max_size: int) -> None:
-        self._max_size = max_size
+    def __init__(self, max_delay: float) -> None:
         self._max_delay = max_delay
         self.size = _MIN_WINDOW
         self._fastest = math.inf
@@ -72,8 +72,8 @@ class Window:
             self._fastest = min(self._fastest, now - requested_at)
             is_queueing = now - requested_at > self._fastest + self._max_delay
             self.size += -(size // 2) if is_queueing else size // 2
-            limit = max(BASE_SNAPSHOT_WINDOW, int(self._fastest * _LONG_LINK_RATE))
-            self.size = max(_MIN_WINDOW, min(self.size, limit, self._max_size))
+            limit = max(SHORT_LINK_WINDOW, int(self._fastest * _LONG_LINK_RATE))
+            self.size = max(_MIN_WINDOW, min(self.size, limit, MAX_SNAPSHOT_WINDOW))
 
 
 class _Request:
@@ -183,8 +183,7 @@ class Download:
             await asyncio.sleep(self._interval)  # Poll: no event announces that a peer is ready.
 
     def _start_request(self, bond: Bond) -> _Request:
-        is_old = bond.protocol_version < PROTOCOL_0_12
-        window = Window(self._interval / 4, BASE_SNAPSHOT_WINDOW if is_old else MAX_SNAPSHOT_WINDOW)
+        window = Window(self._interval / 4)
         request = self._request = _Request(bond, next(self._tokens), self.offset, window)
         self._extend(request)
         bond.send(SnapshotRequest(request.token, self.snapshot.digest, self.offset, request.until))

@@ -15,9 +15,6 @@ The log is pruned up to the oldest of the newest ``keep`` snapshots. Every kept 
 be restored and continued from the log. A member that is catching up holds pruning back, so that it
 does not need a second snapshot after the first. That hold ends at `MIN_HELD_BYTES` or more.
 With ``history``, `Retention` has less pruned, and every snapshot within that history is kept.
-
-A retained snapshot of mosaik 0.9 is not valid, so nothing starts from it. Its file stays until the log is
-pruned beyond it, because 0.10.0 could still recover from it.
 """
 
 import asyncio
@@ -27,8 +24,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
-from mosaik.errors import CorruptEntry, InvalidSnapshot, SnapshotUnavailable
-from mosaik.groups.runtime.old_data import is_old_snapshot, old_data_error
+from mosaik.errors import CorruptEntry
 from mosaik.groups.runtime.snapshots.policy import SnapshotPolicy
 from mosaik.primitives.hard_state import LogId, SnapshotRef
 from mosaik.storage.snapshots.archive import SnapshotArchive
@@ -57,7 +53,6 @@ class Inventory:
         checksum_at: Returns the checksum of the log's entry at an index, or 0 if it has none.
         on_changed: Called when more may be pruned or deleted.
         clusters: The clusters whose files may be deleted. The inventory adds those of this log.
-        snapshot_mark: That of the machine's `Internals`.
 
     Attributes:
         recorded: The snapshot that the log durably records.
@@ -77,11 +72,7 @@ class Inventory:
         checksum_at: Callable[[int], Awaitable[int]],
         on_changed: Callable[[], None],
         clusters: set[bytes] | None = None,
-        snapshot_mark: bytes = b"",
     ) -> None:
-        self._snapshot_mark = snapshot_mark
-        #: The retained snapshots that mosaik 0.9 took.
-        self._old: list[SnapshotRef] = []
         #: The unrecorded snapshots of entries that the log lacked when it was opened.
         self._ahead: list[SnapshotRef] = []
         self.archive: Final = archive
@@ -115,7 +106,6 @@ class Inventory:
     def update(self, recorded: SnapshotRef | None, pruned_index: int) -> None:
         if recorded is None:  # The log is new or was erased.
             self.valid = []
-            self._old = []
             self._marks.clear()
             self.pruning_to = self.history_start = 0
         elif recorded != self.recorded:
@@ -124,7 +114,6 @@ class Inventory:
         self.recorded, self.pruned_index = recorded, pruned_index
         self._pending = [each for each in self._pending if self._may_be_recorded(each)]
         self.valid = [each for each in self.valid if index_of(each) >= pruned_index]
-        self._old = [each for each in self._old if index_of(each) >= pruned_index]
         self._ahead = [each for each in self._ahead if index_of(each) > index_of(recorded)]
         while self._marks and self._marks[0][0] <= pruned_index:
             self._marks.popleft()
@@ -224,10 +213,7 @@ class Inventory:
         for snapshot in found:
             is_continued = await self._is_continued(snapshot) or snapshot == self.recorded
             if is_continued and index_of(snapshot) not in map(index_of, self.valid):
-                try:
-                    await self._add_found(snapshot)
-                except (InvalidSnapshot, SnapshotUnavailable) as error:
-                    errors.append(error)
+                self._add_valid(snapshot)
         self.has_garbage = True
         return errors
 
@@ -238,26 +224,6 @@ class Inventory:
         with suppress(CorruptEntry):
             return await self._checksum_at(index) != checksum
         return True
-
-    async def _add_found(self, snapshot: SnapshotRef) -> None:
-        if not await is_old_snapshot(self.archive, snapshot, self._snapshot_mark):
-            self._add_valid(snapshot)
-        elif snapshot not in self._old:
-            self._old.append(snapshot)
-            log.warning(
-                "%s: mosaik 0.9 wrote the snapshot %s, and only 0.10.0 can start from it. History, "
-                "backups and restores begin at the next snapshot",
-                self.archive.store.url,
-                snapshot.name,
-            )
-
-    async def refuse_old(self, snapshot: SnapshotRef) -> None:
-        """Raise `StorageMismatch` if mosaik 0.9 took this stored snapshot."""
-        if await is_old_snapshot(self.archive, snapshot, self._snapshot_mark):
-            # It may be a download, and the first file of its cluster here.
-            self._clusters.add(snapshot.metadata.cluster_id)
-            self.has_garbage = True
-            raise old_data_error(f"the snapshot at index {index_of(snapshot)}")
 
     async def _is_continued(self, snapshot: SnapshotRef) -> bool:
         """Return True if the snapshot is of this log's committed entries and the rest is unpruned."""
@@ -319,7 +285,7 @@ class Inventory:
                 or index_of(each) + 1 == retain_index
             ]
             recorded = [] if self.recorded is None else [self.recorded]
-            needed = [*recorded, *self.valid, *self._pending, *self._pinned, *self._old]
+            needed = [*recorded, *self.valid, *self._pending, *self._pinned]
             await self.archive.retain([*needed, *self._ahead], self._clusters)
 
     async def delete_before(self, index: int) -> list[str] | None:

@@ -159,7 +159,6 @@ class Restorer:
         try:
             if may_be_durable(self._machine):
                 await inventory.archive.verify(snapshot)
-            await inventory.refuse_old(snapshot)
             restored = await contents.restore(
                 self._machine, inventory.archive, snapshot, self._port.isolation
             )

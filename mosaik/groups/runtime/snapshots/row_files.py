@@ -52,7 +52,7 @@ from mosaik.storage.snapshots.file import FileSnapshotStore
 log = logging.getLogger("mosaik.groups")
 
 #: The layout of checkpoints and pages. A node rebuilds a directory that has another.
-_FORMAT: Final = 1
+_FORMAT: Final = 2
 #: A checkpoint is due after this fraction of a snapshot's entries or size, and at least its own size.
 _INTERVAL: Final = 0.2
 #: Seconds between two looks at the job.

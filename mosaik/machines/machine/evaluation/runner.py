@@ -110,7 +110,7 @@ from mosaik.state_machine.values.copying import copy_value, detach
 from mosaik.state_machine.values.read_only import read_only_copy
 from mosaik.state_machine.values.result_codec import ResultCodec
 
-#: The first chunk of a snapshot of rows. No snapshot of mosaik 0.9 starts with it.
+#: The first chunk of a snapshot of rows. It tells one from that of a `StateMachine`.
 SNAPSHOT_MARK: Final = b"\0rows1"
 _ENTRY_BYTES: Final = 16 << 20
 _MAX_FAILURE_BYTES: Final = 3900

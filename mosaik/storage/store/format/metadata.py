@@ -22,11 +22,12 @@ import msgspec
 
 from mosaik.encoding.codec import Codec, PlainCodec
 from mosaik.errors import CodecError, CorruptEntry, StorageMismatch
-from mosaik.primitives.hard_state import PURGED_LOG_FORMAT, HardState, LogId, SnapshotRef
+from mosaik.primitives.hard_state import LOG_FORMAT, HardState, LogId, SnapshotRef
+from mosaik.primitives.old_release import old_data_error
 from mosaik.storage.contract import LogIdentity
 
 #: The store format that this release reads and writes.
-FORMAT: Final = 2
+FORMAT: Final = 3
 #: The log key under which the store's own record is kept. No group has this id.
 STORE_KEY: Final = bytes(32)
 
@@ -107,11 +108,7 @@ class RecordCodec(Generic[T]):
                 url=url,
             )
         if version < self._version():
-            raise StorageMismatch(
-                f"the store has format {version}, which no release of mosaik reads; "
-                "move it away, and let the node join with an empty store",
-                url=url,
-            )
+            raise old_data_error("the store", url)
         try:
             return self._codec.decode(body)
         except CodecError as error:
@@ -122,10 +119,10 @@ class _LogRecordCodec(RecordCodec[LogRecord]):
     def decode(self, blob: bytes, *, url: str) -> LogRecord:
         """Also refuse a later log format, before an unknown kind of entry is taken for corruption."""
         record = super().decode(blob, url=url)
-        if record.hard_state.log_format > PURGED_LOG_FORMAT:
+        if record.hard_state.log_format > LOG_FORMAT:
             raise StorageMismatch(
                 f"a log has format {record.hard_state.log_format}; this mosaik reads up to "
-                f"{PURGED_LOG_FORMAT}. Install the newer version that wrote it",
+                f"{LOG_FORMAT}. Install the newer version that wrote it",
                 url=url,
             )
         return record

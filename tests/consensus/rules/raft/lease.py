@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from mosaik.consensus import ChangeSettings
-from mosaik.consensus.membership import reconfigure
 from mosaik.consensus.raft import leader, lease, read_index
 from mosaik.primitives.membership import GroupSettings
 from tests.consensus.rules.helpers import core_of, do, feed, group, replicate
@@ -17,8 +16,8 @@ __all__: list[str] = []
 LEASE = 0.5
 
 
-def propose_lease(transcript: Transcript, seconds: float | None) -> None:
-    settings = GroupSettings(5, False).with_read_lease(seconds)
+def propose_lease(transcript: Transcript, seconds: float) -> None:
+    settings = GroupSettings(5, False, read_lease_ms=round(seconds * 1000))
     feed(transcript, 1, ChangeSettings(core_of(transcript, 1).config_index, settings))
 
 
@@ -76,7 +75,7 @@ def new_leader_waits_for_leases_that_are_being_turned_off() -> None:
     transcript = leased_group(1, 2, 3)
     index = acquire(transcript, 3)
     do(transcript, "cut 3/1,2")
-    propose_lease(transcript, None)
+    propose_lease(transcript, 0)
     do(transcript, "deliver", "transfer 1 2")
     assert_commit_resumes_after_lease(transcript, 2, index)
 
@@ -228,18 +227,3 @@ def limited_commit_needs_old_majority() -> None:
     assert core.config_index == command + 1
     do(transcript, "deliver persist=1 1>2 persist=2 persist=2 2>1")
     assert core.commit_index == command - 1
-
-
-@rule(
-    "settings that turn leases off still stop mosaik 0.10",
-    bug(
-        "they are as before",
-        edits(reconfigure.propose, "with_read_lease(0.0)", "with_read_lease(None)"),
-    ),
-)
-def leases_stay_recorded_after_they_are_turned_off() -> None:
-    transcript = leased_group(1, 2, 3)
-    propose_lease(transcript, None)
-    settings = core_of(transcript, 1).settings
-    assert (settings.max_voters, settings.read_lease) == (5, 0)
-    assert settings.voters_and_lease > 1000

@@ -10,7 +10,7 @@ import pytest
 from mosaik import Machine, Network, SnapshotPolicy, backfill, command
 from mosaik.config import MIN_ROW_MEMORY
 from mosaik.coordination import KV, watch
-from mosaik.errors import Compacted, ConfigError, Rejected, ResultUnavailable, VersionNotInForce
+from mosaik.errors import Compacted, ConfigError, Rejected, ResultUnavailable
 from mosaik.groups.runtime.machine.host import MachineHost
 from mosaik.groups.runtime.machine.idempotency import KeyRecord
 from mosaik.groups.runtime.machine.purge_record import (
@@ -21,7 +21,6 @@ from mosaik.groups.runtime.machine.purge_record import (
     TurnOutcome,
 )
 from mosaik.groups.runtime.machine.session_table import SessionTable
-from mosaik.groups.runtime.machine.versions.protocol import GroupProtocol
 from mosaik.groups.runtime.purge.member import Purger
 from mosaik.groups.runtime.purge.progress import report_purge
 from mosaik.groups.runtime.snapshots.row_files import RowFiles
@@ -37,7 +36,7 @@ from mosaik.storage.snapshots import file
 from mosaik.storage.store.store import EngineStore
 from tests.groups.fakes import KEY, fast
 from tests.groups.runtime.purge.people import BACKENDS, MARK, People, add_until, holders
-from tests.planting import Change, edits, returns, skips
+from tests.planting import Change, edits, skips
 from tests.waiting import until
 
 
@@ -390,42 +389,6 @@ async def test_machine_without_snapshots_is_refused(nodes: Nodes) -> None:
     group = await nodes.start("sqlite", machine=Plain)
     with pytest.raises(ConfigError, match="a purge replaces the log"):
         await group.purge()
-
-
-async def test_purge_beside_older_member_is_refused(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    group = await nodes.start("sqlite")
-    returns(GroupProtocol.common_to, 6).plant(monkeypatch)
-    with pytest.raises(VersionNotInForce, match="on every member"):
-        await group.purge()
-
-
-def log_format_of(group: Any) -> int:
-    return int(group._running.opened.storage.hard_state.log_format)
-
-
-@pytest.mark.slow
-async def test_log_format_rises_with_purge_and_stays_after_restart(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    group = await nodes.start("lmdb")
-    await group.snapshot()
-    assert log_format_of(group) == 1
-    await group.purge()
-    assert log_format_of(group) == 2
-    await nodes.stop("lmdb")
-    skips(MachineHost.update_log_format).plant(monkeypatch)
-    assert log_format_of(await nodes.start("lmdb")) == 2
-
-
-@pytest.mark.slow
-async def test_log_format_of_joiner_rises_without_waiting_for_restore(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await (await nodes.start("lmdb")).purge()
-    skips(MachineHost.update_log_format).plant(monkeypatch)
-    assert log_format_of(await nodes.start("sqlite")) == 2
 
 
 def test_turn_of_earlier_purge_does_not_count_for_later_one() -> None:

@@ -14,9 +14,7 @@ import pytest_asyncio
 
 from mosaik.errors import CodecError, ProtocolViolation, SnapshotUnavailable
 from mosaik.groups.bonds.bond import Bond, BondTable
-from mosaik.groups.bonds.versions import PROTOCOL_0_11, PROTOCOL_0_12
 from mosaik.groups.bonds.wire import (
-    BASE_SNAPSHOT_WINDOW,
     MAX_SNAPSHOT_CHUNK,
     MAX_SNAPSHOT_WINDOW,
     SnapshotChunk,
@@ -27,7 +25,7 @@ from mosaik.groups.bonds.wire import (
     bond_codec,
 )
 from mosaik.groups.runtime.snapshots import download, upload
-from mosaik.groups.runtime.snapshots.download import Download, Window
+from mosaik.groups.runtime.snapshots.download import SHORT_LINK_WINDOW, Download, Window
 from mosaik.groups.runtime.snapshots.inventory import Inventory
 from mosaik.groups.runtime.snapshots.upload import MAX_UPLOADS, Uploader
 from mosaik.groups.status import Counters
@@ -37,7 +35,7 @@ from mosaik.storage.snapshots.archive import SnapshotArchive
 from mosaik.storage.snapshots.memory import MemorySnapshotStore
 from tests.waiting import turns, until
 
-SIZE: Final = 2 * BASE_SNAPSHOT_WINDOW
+SIZE: Final = 2 * SHORT_LINK_WINDOW
 
 
 class Peer:
@@ -46,7 +44,6 @@ class Peer:
     def __init__(self) -> None:
         self.remote = PeerId.from_bytes(os.urandom(32))
         self.is_terminated = False
-        self.protocol_version = PROTOCOL_0_12
         self.sent: list[Any] = []
         self.send = self.sent.append
         self.bond = cast("Bond", self)
@@ -205,7 +202,7 @@ async def test_download_from_silent_peer_gives_up(monkeypatch: pytest.MonkeyPatc
 )
 def test_window_fills_link_without_a_long_queue(rate: float, round_trip: float) -> None:
     """The link sends ``rate`` bytes per second, and its other messages wait behind the chunks."""
-    window, chunk = Window(max_delay=0.025, max_size=MAX_SNAPSHOT_WINDOW), 4096
+    window, chunk = Window(max_delay=0.025), 4096
     arrivals: list[float] = []
     now = link_free_at = longest_wait = 0.0
     for received in range(20_000):
@@ -221,20 +218,9 @@ def test_window_fills_link_without_a_long_queue(rate: float, round_trip: float) 
     assert 20_000 * chunk / now > 0.5 * min(rate, 20e6)
 
 
-@pytest.mark.parametrize(
-    ("version", "round_trip", "kib"),
-    [
-        (PROTOCOL_0_12, 0.001, 512),
-        (PROTOCOL_0_12, 0.2, 4096),
-        (PROTOCOL_0_12, 3, 8192),
-        (PROTOCOL_0_11, 0.2, 512),
-    ],
-)
-async def test_window_limit_follows_round_trip_unless_peer_is_old(
-    version: int, round_trip: float, kib: int
-) -> None:
+@pytest.mark.parametrize(("round_trip", "kib"), [(0.001, 512), (0.2, 4096), (3, 8192)])
+async def test_window_limit_follows_round_trip(round_trip: float, kib: int) -> None:
     peer, end = Peer(), 1 << 30
-    peer.protocol_version = version
     snapshot = SnapshotRef(LogId(1, 5, 0), "name", end, bytes(32))
     started = Download("test", snapshot, peer.remote, BondTable(), itertools.count(1), 0.1)
     window = started._start_request(peer.bond).window

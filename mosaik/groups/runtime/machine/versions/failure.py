@@ -5,7 +5,6 @@ from typing import Final, NamedTuple, Self
 
 from mosaik.errors import ApplyError, DuplicateKey
 from mosaik.groups.bonds.bond import Bond
-from mosaik.groups.bonds.versions import PROTOCOL_0_12
 from mosaik.groups.bonds.wire import UpgradeReply
 from mosaik.schema.change import RowDoesNotFit
 from mosaik.state_machine.protocol.calls import preview
@@ -50,6 +49,6 @@ def announce(failure: MigrationFailure | None, in_force: int, bonds: Iterable[Bo
     """Tell each peer that does not know yet of this node's failure, or of its end."""
     summary = failure.summary if failure else ""
     for bond in bonds:
-        if bond.announced_failure != summary and bond.protocol_version >= PROTOCOL_0_12:
+        if bond.announced_failure != summary:
             bond.announced_failure = summary
             bond.send(UpgradeReply(b"", in_force, False, summary))

@@ -1,0 +1,32 @@
+"""The refusal of the data, peers and clients of mosaik 0.12 and earlier, with which no later release runs.
+
+Each stored format begins with a number, which its reader checks before it decodes or writes anything else.
+A lower number raises `old_data_error`. That is never a `CorruptEntry` or an `InvalidSnapshot`, so no repair,
+fallback or cleanup touches the data, and the old release still runs on it.
+"""
+
+from typing import Final
+
+from mosaik.errors import StorageMismatch
+
+#: The protocols with which old clients, operators and consumers dial. A node accepts them only to refuse.
+OLD_CLIENT_PROTOCOL: Final = "mosaik/clients/2"
+OLD_OPERATOR_PROTOCOL: Final = "mosaik/operator/2"
+OLD_STREAM_PROTOCOL: Final = "mosaik/streams/2"
+#: The highest version of the bond protocol that an old peer speaks.
+OLD_BOND_VERSION: Final = 7
+
+_GUIDE: Final = 'See "Upgrade from 0.12" in the documentation'
+_STEPS: Final = (
+    "Under mosaik 0.12.0, finish all upgrades, run `mosaik snapshot`, stop every member, and back up a "
+    "majority of the voters. Then run `mosaik log convert` with this release, and restore its result with "
+    "`mosaik log restore --new-cluster`. Give every member a new data directory and a new store, and keep "
+    f"the old ones as the way back. {_GUIDE}"
+)
+
+
+def old_data_error(what: str, url: str = "") -> StorageMismatch:
+    """Return the refusal of ``what``, such as "the store"."""
+    return StorageMismatch(
+        f"{what} was written by mosaik 0.12 or earlier, and is left unchanged. {_STEPS}", url=url
+    )
